@@ -300,7 +300,7 @@ class Principal(msgspec.Struct, frozen=True, omit_defaults=True):
     :param key_id: the stored key or session that was used, or ``None`` for a key in the configuration.
     :param level: the highest level that the key allows.
     :param scope: the path to which the key is limited.
-    :param token: the further limits of a token that the key has signed. Decisions do not check them, and no
+    :param token: the further limits of a token that the key has signed. Decisions read only its ``sub``, and no
         key can sign before format 6.
     :param via: set if a link's visitor or the server acts with the user's permissions. Only the history uses it.
     :param is_undoing: whether a limited rollback acts. A later one looks through its changes.

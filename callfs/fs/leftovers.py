@@ -105,16 +105,23 @@ class Claim(NamedTuple):
 
 
 async def in_the_way(
-    context: FileContext, refusal: QuotaExceeded | RateLimited, claims: Iterable[Claim]
+    context: FileContext,
+    refusal: QuotaExceeded | RateLimited,
+    claims: Iterable[Claim],
+    superseded: Collection[str] = (),
 ) -> list[str]:
-    """Return the IDs of enough abandoned uploads to end a refusal, or none if all of them would not suffice."""
+    """
+    Return the IDs of enough abandoned uploads to end a refusal, or none if all of them would not suffice.
+
+    :param superseded: the IDs of further uploads that count as abandoned; see :mod:`callfs.fs.uploads.superseded`.
+    """
     if (excess := refusal.excess if isinstance(refusal, QuotaExceeded) else ("", "files", 1)) is None:
         return []
     (directory, unit, missing), endings, found = excess, Endings(context), []
     for claim in claims:
         weight = claim.size if unit == "bytes" else 1
         counts = weight and (not directory or paths.is_within(claim.path, directory))
-        if counts and await endings.is_abandoned(claim.last_key_id):
+        if counts and (claim.id in superseded or await endings.is_abandoned(claim.last_key_id)):
             found.append(claim.id)
             if (missing := missing - weight) <= 0:
                 return found
@@ -127,12 +134,14 @@ async def make_room(
     user: str,
     continued_id: str = "",
     is_new_shared: bool = False,
+    superseded: Collection[str] = (),
 ) -> bool:
     """
     Abort the abandoned stored uploads that cause a refusal, and return whether there were any.
 
     :param continued_id: the upload to which a part was to be added. It shares a directory's quota with all others.
     :param is_new_shared: whether a shared upload was refused. The declared sizes of its user's other ones count.
+    :param superseded: see :func:`in_the_way`.
     """
     is_of_directory = isinstance(refusal, QuotaExceeded) and bool(refusal.excess and refusal.excess[0])
     claims = []
@@ -142,7 +151,7 @@ async def make_room(
         if upload.id != continued_id and (is_reserved or (continued_id if is_of_directory else is_own)):
             size = upload.claimed_bytes if is_reserved else upload.parts.bytes
             claims.append(Claim(upload.id, upload.path, size, upload.last_key_id))
-    for upload_id in (found := await in_the_way(context, refusal, claims)):
+    for upload_id in (found := await in_the_way(context, refusal, claims, superseded)):
         with suppress(NotFound):
             await UnfinishedMultipart(context).abort(upload_id)
     return bool(found)

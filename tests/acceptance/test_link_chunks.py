@@ -98,6 +98,17 @@ def test_a_repeated_last_request_stores_one_file(daemon, alice, nobody, home):
     assert alice.names(home) == ["f"]
 
 
+def test_a_result_ends_with_its_content(alice, nobody, home):
+    link = new_link(alice, home)
+    for name, change in (("replaced", alice.put), ("deleted", alice.delete)):
+        url = begun(nobody, f"{link}/{name}", 1)
+        add(nobody, url, 0, b"x")
+        assert [finish(nobody, url).json()["file"]["name"] for _ in range(2)] == [name] * 2
+        assert change(f"{home}/{name}").status < 300
+        assert finish(nobody, url).status == 404
+    assert alice.names(home) == ["replaced"]
+
+
 @pytest.mark.full
 @pytest.mark.parametrize("step", ["write.before_command", "write.after_command"])
 def test_a_last_request_that_is_repeated_after_a_crash_stores_one_file(start_daemon, step):

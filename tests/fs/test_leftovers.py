@@ -3,7 +3,7 @@
 import sys
 
 from msgspec.structs import replace
-from twisted.internet.defer import succeed
+from twisted.internet.defer import Deferred, succeed
 
 from callfs.errors import QuotaExceeded, RateLimited, ResourceLocked
 from callfs.fs.accounts.keys import SESSION_SECONDS
@@ -137,7 +137,10 @@ class TestLeftovers(AccountCase):
             (self.add_part, lambda key: node.session(key).write("/share/new", *upload(bytes(60)))),
             (self.add_part, self.add_part),
             (self.add_part, lambda key: node.shared_uploads.create(key, plan)),
-            (lambda key: node.uploads.create(key, plan),) * 2,
+            (
+                lambda key: node.uploads.create(key, replace(plan, path="/share/old")),
+                lambda key: node.uploads.create(key, plan),
+            ),
         ):
             await hold(old := await self.new_principal())
             await self.refused(QuotaExceeded, work(new))
@@ -147,6 +150,28 @@ class TestLeftovers(AccountCase):
             await self.done(self.accounts.keys.revoke(new.key_id))
             new = await self.new_principal()
         assert await self.held("/share/other") == ALL
+
+    async def test_only_an_idle_upload_makes_way_for_another_of_its_path(self):
+        await self.set("dora", quota=Quota(bytes=100))
+        laptop, phone = await self.new_principal(), await self.new_principal()
+        plan = UploadPlan(user="dora", length=60, path="/share/new", content_id="c" * 22)
+        for uploads in (self.node.uploads, self.node.shared_uploads):
+            first, is_reading, may_end = await uploads.create(laptop, plan), Deferred(), Deferred()
+
+            class Slow(MemoryBody):
+                async def __aiter__(self, is_reading=is_reading, may_end=may_end):
+                    is_reading.callback(None)
+                    await may_end
+                    yield b"x"
+
+            request = Deferred.fromCoroutine(uploads.receive(laptop, first.id, 0, Slow(b"x")))
+            await is_reading
+            await self.refused(QuotaExceeded, uploads.create(phone, plan))
+            may_end.callback(None)
+            await request
+            second = await uploads.create(phone, plan)
+            assert [each.id for each in await uploads.unfinished(phone)] == [second.id]
+            await uploads.remove(phone, second.id)
 
     async def test_nothing_is_aborted_for_a_write_that_would_fail_anyway(self):
         await self.set("dora", quota=Quota(bytes=100))

@@ -34,9 +34,10 @@ from callfs.metadata.buckets.multipart import CLAIMS, MAX_PARTS, Claim, PutPart,
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.features import Feature
 from callfs.metadata.quotas import with_quota
-from callfs.model import Level, Quota
+from callfs.model import Level, Preconditions, Quota
 from callfs.storage.context import never_rewound
 from callfs.storage.display import former_path
+from callfs.tokens import TokenLimits
 from tests.fs.test_early_refusal import DAVE, EarlyCase
 from tests.support.engine import ADMIN, ALICE, BOB, DAY_SECONDS, EngineCase, Feed, started
 
@@ -63,6 +64,16 @@ def test_the_smallest_parts_fit_the_limit(length, is_deferred):
         number += 1
         length -= appending.min_part_bytes(number, length, is_deferred)
     assert number <= MAX_PARTS
+
+
+def test_a_token_reaches_only_the_uploads_that_it_could_have_sent():
+    token = TokenLimits(path="/", ops=("create", "replace"), expires_at=0, max_size=1, sub="eve")
+    eve, own = replace(ALICE.with_key("key"), token=token), plan(1, key_id="key", sub="eve")
+    assert own.is_open_to(eve, None)
+    assert not replace(own, headers={"content-encoding": "gzip"}).is_open_to(eve, None)  # as 0.6.0 accepted it
+    assert own.may_delete_for(eve, own)
+    assert not replace(own, user="bob").may_delete_for(eve, own)
+    assert not own.may_delete_for(ALICE.with_key("other", Level.APPEND), own)
 
 
 class TestSharedUploads(EngineCase):
@@ -173,7 +184,7 @@ class TestSharedUploads(EngineCase):
         self.store.steps.fail("applied CompleteUpload", OutcomeUnknown("lost"))
         await self.refused(OutcomeUnknown, self.add(0, bytes(10)))
         await self.put("/f", b"later")
-        assert (await self.elsewhere.progress(ALICE, self.id)).etag
+        await self.refused(FileNotFound, self.elsewhere.progress(ALICE, self.id))
         assert await self.content("/f") == b"later"
 
     async def test_nobody_else_can_use_or_interrupt_an_upload(self):
@@ -268,6 +279,16 @@ class TestSharedUploads(EngineCase):
         self.uploads.stop_appending()
         await self.refused(ServiceUnavailable, request)
         assert await self.sizes() == [2]
+
+    async def test_older_nodes_keep_an_upload_with_its_key_if_that_can_only_append(self):
+        """They would decide the command differently."""
+        token = TokenLimits(path="/", ops=("create",), expires_at=0, max_size=1, sub="eve")
+        old, new = (replace(ALICE.with_key(key_id, Level.APPEND), token=token) for key_id in ("old", "new"))
+        upload = await self.uploads.create(old, plan(1, "/g", preconditions=Preconditions(if_none_match=("*",))))
+        assert await self.uploads.peek(new, upload.id)
+        self.store.supports = lambda feature: feature < Feature.FORMAT_7
+        await self.refused(FileNotFound, self.uploads.peek(new, upload.id))
+        assert await self.uploads.peek(old, upload.id)
 
     def test_older_nodes_make_them_unavailable(self):
         assert self.uploads.is_available

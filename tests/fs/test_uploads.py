@@ -226,7 +226,7 @@ class TestUploads(EngineCase):
         self.at_point = lambda point: None
         assert await self.content("/f") == b"old"
         await self.put("/f", b"new")
-        await uploads.progress(ALICE, begun.id)
+        await self.refused(FileNotFound, uploads.progress(ALICE, begun.id))
         assert await self.content("/f") == b"new"
 
     async def test_correct_digest_is_accepted(self):

@@ -18,11 +18,12 @@ from callfs.errors import CallFSError, Conflict, FileAlreadyExists, LinkNotFound
 from callfs.fs.context import FileContext
 from callfs.fs.types import FoundLink
 from callfs.fs.uploads.claims import claimed
-from callfs.fs.uploads.errors import not_yet_published
+from callfs.fs.uploads.errors import not_yet_published, upload_not_found
 from callfs.fs.write.free_name import FreeNamePublisher
 from callfs.fs.write.pipeline import Write
 from callfs.fs.write.publisher import Publisher, Recheck, StoredContent
 from callfs.fs.write.spec import Source, WriteSpec
+from callfs.ids import new_content_id
 from callfs.metadata.buckets.multipart import LINK_RESULTS, LinkResult
 from callfs.metadata.commands import CreateFile, PutFile, SettleClaim, WriteRecords, Written
 from callfs.metadata.records import DropRecords, SetRecord
@@ -50,7 +51,11 @@ class SingleWrite:
         return claimed(self._context, self._name)
 
     async def result(self) -> LinkResult | None:
-        """Return the file, if any process has stored it, and count the link's use unless that process has."""
+        """
+        Return the file, if any process has stored it, and count the link's use unless that process has.
+
+        :raises callfs.errors.FileNotFound: the file has since been replaced, moved or deleted.
+        """
         result = await self._stored()
         if result is not None and result.claim_id is not None:
             command = SettleClaim(
@@ -61,6 +66,10 @@ class SingleWrite:
             )
             with suppress(LinkNotFound):
                 await self._context.metadata.apply(command)
+        if result is not None:
+            file = await self._context.metadata.get(paths.subtree_start(self._found.inode.path) + result.path[1:])
+            if file is None or file.id != result.inode_id or result.content_id not in (None, file.content_id):
+                raise upload_not_found()
         return result
 
     async def write(
@@ -93,7 +102,7 @@ class SingleWrite:
             await self._apply(*LINK_RESULTS.put(self._name, replace(self._attempt, is_confirmed=True)))
         return written
 
-    async def record_attempt(self, path: str, size: int, refused_id: str | None) -> str:
+    async def record_attempt(self, path: str, size: int, content_id: str, refused_id: str | None) -> str:
         """
         Record that a command is about to create the file at a path, and return the inode ID for it.
 
@@ -108,7 +117,13 @@ class SingleWrite:
         in_link = "/" + path.removeprefix(paths.subtree_start(self._found.inode.path))
         unresolved = tuple(each for each in attempts if each.inode_id != refused_id)[-_MAX_UNRESOLVED:]
         attempt = self._attempt = LinkResult(
-            context.now(), context.new_inode_id(), in_link, size, claim_id=self._claim_id, unresolved=unresolved
+            context.now(),
+            context.new_inode_id(),
+            in_link,
+            size,
+            claim_id=self._claim_id,
+            unresolved=unresolved,
+            content_id=content_id,
         )
         try:
             await self._apply(
@@ -145,7 +160,11 @@ class _Recorded(Publisher):
     _refused_id: str | None = None
 
     async def apply(self, content: StoredContent) -> Written:
-        self._inode_id = await self.single_write.record_attempt(self.path, content.blob.size, self._refused_id)
+        content_id = new_content_id(self.context.token_bytes)
+        self.spec = replace(self.spec, content_id=content_id)
+        self._inode_id = await self.single_write.record_attempt(
+            self.path, content.blob.size, content_id, self._refused_id
+        )
         try:
             return await super().apply(content)
         except FileAlreadyExists:

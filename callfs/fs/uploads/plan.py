@@ -84,7 +84,7 @@ class UploadPlan(WriteSpec, frozen=True, kw_only=True, omit_defaults=True):
         Return whether a principal may see, continue and delete the upload.
 
         A limited key may use its own uploads, and those of its user's other keys only where it may write. A token
-        may use those that it could have created, if they are from the same key and ``sub``.
+        may use those that it could have created, if they have its ``sub``. Without one, they must have its key.
 
         :param account: the principal's :attr:`account`.
         """
@@ -93,10 +93,25 @@ class UploadPlan(WriteSpec, frozen=True, kw_only=True, omit_defaults=True):
         if (self.user, self.account) != (principal.user, account):
             return False
         if (token := principal.token) is not None:
-            is_own = (self.key_id, self.sub) == (principal.key_id, token.sub)
-            return is_own and is_within_token(token, self.path, self, self.length)
+            return self._is_from_holder(principal) and is_within_token(token, self.path, self, self.length)
         may_write = principal.level >= Level.WRITE and is_within(self.path or ROOT, principal.scope)
         return may_write or (principal.key_id is not None and self.key_id == principal.key_id)
+
+    def may_delete_for(self, principal: Principal, new: UploadPlan) -> bool:
+        """Return whether a principal may give up this upload in favor of a new one, which has been admitted."""
+        if principal.token is None:
+            return self.is_open_to(principal, new.account)
+        # An application may sign each token for one path, type and size, so those limits do not matter here.
+        return (self.user, self.account) == (new.user, new.account) and self._is_from_holder(principal)
+
+    def _is_from_holder(self, principal: Principal) -> bool:
+        """Return whether the holder of a token began the upload, with this key or with one that it succeeds."""
+        if principal.token is None or self.sub != principal.token.sub:
+            return False
+        if self.key_id == principal.key_id:
+            return True
+        needed = Level.APPEND if self.preconditions.if_none_match == ("*",) else Level.WRITE
+        return bool(self.sub) and principal.level >= needed and is_within(self.path, principal.scope)
 
 
 def with_length(plan: UploadPlan, length: int, offset: int) -> UploadPlan:

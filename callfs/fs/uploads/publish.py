@@ -52,6 +52,19 @@ async def admit_upload(context: FileContext, principal: Principal, plan: UploadP
     return replace(plan, preconditions=publisher.spec.preconditions)
 
 
+async def check_still_stored(context: FileContext, plan: UploadPlan) -> None:
+    """
+    Check that the path of a finished upload still has its content.
+
+    Clients remember an upload's URL for its local file, and would take an outdated result for a new success.
+
+    :raises callfs.errors.FileNotFound: the file has been replaced, moved or deleted.
+    """
+    file = await context.metadata.get(plan.path)
+    if file is None or file.content_id != plan.content_id:
+        raise upload_not_found()
+
+
 async def poll_publication(context: FileContext, publishing: Coroutine[Any, Any, Progress]) -> Progress:
     """
     Wait briefly for the publication of an upload, for a client that has asked for its offset.

@@ -32,7 +32,7 @@ from callfs.errors import (
 from callfs.fs.buckets.multipart import MultipartUploads
 from callfs.fs.buckets.parts import Completion, MultipartUpload, publish_joined, read_parts
 from callfs.fs.context import FileContext
-from callfs.fs.leftovers import with_room
+from callfs.fs.leftovers import make_room, with_room
 from callfs.fs.open_multipart import UnfinishedMultipart
 from callfs.fs.quotas import check_size
 from callfs.fs.uploads.appending import Append
@@ -46,7 +46,8 @@ from callfs.fs.uploads.errors import (
 )
 from callfs.fs.uploads.intake import Source as Body
 from callfs.fs.uploads.plan import Part, Progress, UploadPlan, with_length
-from callfs.fs.uploads.publish import account_of, admit_upload, poll_publication
+from callfs.fs.uploads.publish import account_of, admit_upload, check_still_stored, poll_publication
+from callfs.fs.uploads.superseded import superseded_ids
 from callfs.fs.uploads.takeover_lock import TakeoverLock
 from callfs.fs.write.pipeline import Write
 from callfs.fs.write.spec import ExpectedDigest, Source, readers_outcome
@@ -63,7 +64,7 @@ from callfs.metadata.buckets.multipart import (
 from callfs.metadata.features import Feature
 from callfs.metadata.history.items import UPLOADS, retained_of
 from callfs.metadata.quotas import Totals, quotas_along
-from callfs.model import ROOT_INODE_ID, BlobRef, Inode, LocalPlacement, Principal
+from callfs.model import ROOT_INODE_ID, BlobRef, Inode, Level, LocalPlacement, Principal
 from callfs.runtime.deferreds import Mutex
 from callfs.runtime.requesters import outliving
 from callfs.storage.content.copy_blob import iter_chunks
@@ -129,8 +130,15 @@ class SharedUploads:
         """Create an upload, provided that it could be published in the current state."""
         plan = await admit_upload(self._context, principal, plan)
         check = partial(self._check_quotas, principal, plan, 0 if plan.deferred else plan.length)
-        # The parts of a concatenation may be from an earlier credential.
-        await (check() if plan.is_final else with_room(self._context, check, principal.user, is_new_shared=True))
+        if plan.is_final:  # its parts may be from an earlier credential
+            await check()
+        else:
+            try:
+                await with_room(self._context, check, principal.user, is_new_shared=True)
+            except QuotaExceeded as refusal:
+                if not await self._remove_superseded(refusal, principal, plan):
+                    raise
+                await check()
         progress = _progress_of(await self._begin(principal, plan))
         return await self._complete(principal, progress.id) if progress.awaits_publication else progress
 
@@ -223,12 +231,26 @@ class SharedUploads:
         )
 
     async def _find(self, principal: Principal, upload_id: str) -> MultipartUpload | Progress:
-        """Like :meth:`_load`, but report an upload that the principal may not use as not found."""
+        """Like :meth:`_load`, but report an outdated result or another's upload as not found."""
         found = await self._load(upload_id)
         plan = found.plan if isinstance(found, Progress) else _plan_of(found.state)
         if not plan.is_open_to(principal, await account_of(self._context, principal)):
             raise upload_not_found()
+        if isinstance(found, Progress):
+            await check_still_stored(self._context, plan)
+        elif principal.level < Level.WRITE and principal.key_id != plan.key_id and not self._appends_across_keys:
+            raise upload_not_found()
         return found
+
+    @property
+    def _appends_across_keys(self) -> bool:
+        """Whether all nodes let a token continue another key's upload although its own key can only append."""
+        return self._context.metadata.supports(Feature.FORMAT_7)
+
+    async def _outcome(self, upload_id: str) -> Progress:
+        """Return the state of an upload for the request that has completed it, even if its file is already gone."""
+        found = await self._load(upload_id)
+        return found if isinstance(found, Progress) else _progress_of(found)
 
     async def _lock_of(self, principal: Principal, upload_id: str) -> TakeoverLock:
         await self._find(principal, upload_id)  # nobody else may interrupt a request
@@ -266,6 +288,19 @@ class SharedUploads:
             if not reserved:
                 raise
             raise with_unfinished_uploads(error) from None
+
+    async def _remove_superseded(self, refusal: QuotaExceeded, principal: Principal, new: UploadPlan) -> bool:
+        """Abort the superseded uploads that keep a new one from fitting, and return whether there were any."""
+        context, plans = self._context, {}
+        for each in sorted(await context.usage.uploads.all(context.metadata), key=lambda each: each.id):
+            is_of_sender = each.uploader.user == new.user and new.sub in (None, each.uploader.sub)
+            is_idle = (lock := self._requests.get(each.id)) is None or lock.is_free
+            if each.is_shared and is_of_sender and is_idle and not each.is_final:
+                item = await context.metadata.get(upload_path(each.id))
+                if item is not None and not (progress := _progress_of(_upload_of(item))).awaits_publication:
+                    plans[each.id] = progress.plan
+        superseded = await superseded_ids(context, principal, new, plans)
+        return await make_room(context, refusal, new.user, is_new_shared=True, superseded=superseded)
 
     async def _begin(self, principal: Principal, plan: UploadPlan) -> MultipartUpload:
         state = UploadState(plan=msgspec.json.encode(plan).decode(), length=None if plan.deferred else plan.length)
@@ -337,7 +372,7 @@ class SharedUploads:
                 raise _rejection(error) from None
         finally:
             lock.release()
-        return await self.peek(principal, upload_id)
+        return await self._outcome(upload_id)
 
     def _completion(self, principal: Principal, upload: MultipartUpload) -> _Completion:
         plan = _plan_of(upload.state)
@@ -388,7 +423,7 @@ class SharedUploads:
                 raise _rejection(error) from None
             raise
         context.on_garbage_queued()
-        return await self.peek(principal, upload.id)
+        return await self._outcome(upload.id)
 
     async def read_part(self, principal: Principal, part: Part) -> AsyncGenerator[bytes, None]:
         """Yield the content of a finished part. A part that is a blob is deleted afterwards."""

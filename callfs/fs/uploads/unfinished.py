@@ -46,8 +46,16 @@ from callfs.fs.uploads.errors import (
 )
 from callfs.fs.uploads.intake import Source, append_body
 from callfs.fs.uploads.plan import Part, Progress, StoredFile, UploadPlan, with_length
-from callfs.fs.uploads.publish import account_of, admit_upload, poll_publication, publish_staged, to_local_blob
+from callfs.fs.uploads.publish import (
+    account_of,
+    admit_upload,
+    check_still_stored,
+    poll_publication,
+    publish_staged,
+    to_local_blob,
+)
 from callfs.fs.uploads.reservations import Reservation
+from callfs.fs.uploads.superseded import superseded_ids
 from callfs.fs.uploads.takeover_lock import TakeoverLock
 from callfs.fs.write.spec import ExpectedDigest
 from callfs.ids import with_key_number
@@ -196,6 +204,25 @@ class UnfinishedUploads:
             await self._remove_unless_resumed(upload_id, claims[upload_id].last_key_id)
         return bool(found) or (isinstance(refusal, QuotaExceeded) and await make_room(self.context, refusal, user))
 
+    async def _remove_superseded(self, refusal: QuotaExceeded, principal: Principal, new: UploadPlan) -> bool:
+        """Delete the superseded uploads that keep a new one from fitting, and return whether there were any."""
+        idle = {
+            upload_id: upload
+            for upload_id, upload in sorted(self._open.items(), key=lambda item: with_key_number(item[0], 0))
+            if upload.plan.user == new.user and upload.lock.is_free and not upload.is_publishing
+        }
+        plans = {upload_id: upload.plan for upload_id, upload in idle.items()}
+        superseded = await superseded_ids(self.context, principal, new, plans)
+        claims = [
+            Claim(upload_id, plan.path, plan.claimed_bytes(idle[upload_id].content.size), plan.last_key_id)
+            for upload_id, plan in plans.items()
+        ]
+        for upload_id in (found := await in_the_way(self.context, refusal, claims, superseded)):
+            if upload_id in self._open and (upload := idle[upload_id]).lock.is_free:
+                with suppress(ResourceLocked):  # it is being published
+                    await self._terminate(upload)
+        return bool(found)
+
     async def _remove_unless_resumed(self, upload_id: str, key_id: str | None) -> None:
         if (upload := self._open.get(upload_id)) is None or upload.plan.last_key_id != key_id:
             return
@@ -248,7 +275,12 @@ class UnfinishedUploads:
             created = await self._create_within_limits(principal, plan)
         except (QuotaExceeded, RateLimited) as refusal:
             # The parts of a concatenation may be from an earlier credential.
-            if plan.is_final or not await self._make_room(refusal, principal.user):
+            if plan.is_final:
+                raise
+            has_room = await self._make_room(refusal, principal.user)
+            if not has_room and isinstance(refusal, QuotaExceeded):
+                has_room = await self._remove_superseded(refusal, principal, plan)
+            if not has_room:
                 raise
             created = await self._create_within_limits(principal, plan)
         return (
@@ -525,6 +557,7 @@ class UnfinishedUploads:
         stored = msgspec.json.decode(result, type=StoredFile)
         if not stored.plan.is_open_to(principal, await account_of(self.context, principal)):
             raise upload_not_found()
+        await check_still_stored(self.context, stored.plan)
         return Progress(
             id=upload_id,
             plan=stored.plan,
@@ -550,12 +583,10 @@ class UnfinishedUploads:
         """Publish an upload. This never fails, because the result or error is stored on the upload."""
         try:
             principal = await self.context.users.current(principal)
-            readers = None
-            if not await self._was_replaced(upload):
-                spec = msgspec.structs.replace(upload.plan, size=upload.plan.length)
-                readers = spec.outcome(
-                    await publish_staged(self.context, principal, spec.path, spec, upload.content)
-                )
+            if await self._was_replaced(upload):
+                raise upload_not_found()
+            spec = msgspec.structs.replace(upload.plan, size=upload.plan.length)
+            readers = spec.outcome(await publish_staged(self.context, principal, spec.path, spec, upload.content))
             stored = StoredFile(plan=upload.plan, etag=f'"{upload.plan.content_id}"', readers=readers)
             await self._store_result(upload, stored)
             upload.stored = stored

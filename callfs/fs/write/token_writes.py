@@ -2,13 +2,25 @@
 
 from __future__ import annotations
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
-from callfs.errors import Conflict, UnsupportedMediaType
+from callfs.errors import Conflict, PermissionDenied, UnsupportedMediaType
 from callfs.fs.write.spec import WriteSpec
+from callfs.model import NO_PRECONDITIONS
 from callfs.tokens import TokenLimits
 
 _ANY = ("*",)
+
+_PERMITTED_OPTIONS = ("create_only", "size", "digests", "stores_checksums", "content_type", "mtime", "content_id")
+_PERMITTED_CONDITIONS = ("if_match", "if_none_match", "inside")
+_FIXED_FIELDS = {
+    name: default
+    for name, default in (asdict(WriteSpec()) | asdict(NO_PRECONDITIONS)).items()
+    if name not in (*_PERMITTED_OPTIONS, *_PERMITTED_CONDITIONS, "headers", "preconditions")
+}
+"""The fields of the options and preconditions that must keep their defaults. They include any new field."""
+_DEFAULT_HEADER = ("cache-control", "no-cache")
+"""Browsers add it when they bypass their cache, and it is the default of every file."""
 
 
 def restrict_to_token(token: TokenLimits, spec: WriteSpec) -> WriteSpec:
@@ -19,6 +31,8 @@ def restrict_to_token(token: TokenLimits, spec: WriteSpec) -> WriteSpec:
 
     :raises callfs.errors.CallFSError: the token does not permit the write.
     """
+    if (option := _forbidden_option(spec)) is not None:
+        raise PermissionDenied(f"a token cannot set {option[:64]}")
     if not token.accepts_type(spec.content_type):
         raise UnsupportedMediaType(_describe_types(token, spec.content_type))
     conditions = spec.preconditions
@@ -40,7 +54,20 @@ def is_within_token(token: TokenLimits, path: str, spec: WriteSpec, size: int) -
         and (may_replace or conditions.if_none_match == _ANY)
         and token.accepts_type(spec.content_type)
         and size <= token.max_size
+        and _forbidden_option(spec) is None
     )
+
+
+def _forbidden_option(spec: WriteSpec) -> str | None:
+    """Return the name of a parsed option that no token can set, however the request has spelled it."""
+    for header in (spec.headers or {}).items():
+        if header != _DEFAULT_HEADER:
+            return header[0]
+    given = asdict(spec) | asdict(spec.preconditions)
+    for name, default in _FIXED_FIELDS.items():
+        if given[name] != default:
+            return name
+    return None
 
 
 def _describe_types(token: TokenLimits, content_type: str | None) -> str:

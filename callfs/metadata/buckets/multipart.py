@@ -100,6 +100,7 @@ class LinkResult(msgspec.Struct, frozen=True):
     :param is_confirmed: whether the attempt is known to have succeeded.
     :param claim_id: the claim on one of the link's uses, if they are limited.
     :param unresolved: the earlier attempts whose commands may still take effect, oldest first.
+    :param content_id: the entity tag of the file's content, or ``None`` if a node before format 7 has written it.
     """
 
     at: int
@@ -109,6 +110,7 @@ class LinkResult(msgspec.Struct, frozen=True):
     is_confirmed: bool = False
     claim_id: str | None = None
     unresolved: tuple[LinkResult, ...] = ()
+    content_id: str | None = None
 
 
 LINK_RESULTS = RecordKind("job/received", LinkResult)
@@ -200,10 +202,20 @@ def find_resumable(hidden: Sequence[Inode]) -> Inode:
 
 
 def is_own(principal: Principal, item: Inode, path: str) -> bool:
-    """Return whether an upload is the principal's. A key that can only append has only those that it began."""
+    """
+    Return whether an upload is the principal's.
+
+    A key that can only append has only those that it began. Its tokens also have those of their ``sub``.
+    """
     if principal.user != item.owner or not is_in_scope(principal, path):
         return False
-    return principal.level >= Level.WRITE or principal.key_id == state_of(item).key_id
+    if principal.level >= Level.WRITE or principal.key_id == state_of(item).key_id:
+        return True
+    # Only format 7 issues a command with a token of another such key, so this changes no earlier log entry.
+    plan, token = state_of(item).plan, principal.token
+    if plan is None or token is None or not token.sub:
+        return False
+    return bool(msgspec.json.decode(plan).get("sub") == token.sub)
 
 
 def may_inspect(access: Access, item: Inode, path: str) -> bool:

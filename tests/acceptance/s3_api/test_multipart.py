@@ -437,6 +437,18 @@ def test_uploads_follow_a_renamed_bucket(s3, alice, bucket):
     replace(upload, target=upload.target | {"Bucket": f"{bucket}-2"}).complete()
 
 
+def test_a_repeated_completion_succeeds_only_while_the_object_has_its_content(s3, bucket):
+    where = {"Bucket": bucket, "Key": "k"}
+    for change in (s3.put_object, s3.delete_object):
+        upload = where | {"UploadId": s3.create_multipart_upload(**where)["UploadId"]}
+        parts = {"Parts": [{"PartNumber": 1, "ETag": s3.upload_part(**upload, PartNumber=1, Body=b"x")["ETag"]}]}
+        for _ in range(2):
+            s3.complete_multipart_upload(**upload, MultipartUpload=parts)
+        change(**where)
+        with pytest.raises(ClientError, match="NoSuchUpload"):
+            s3.complete_multipart_upload(**upload, MultipartUpload=parts)
+
+
 def test_uploads_count_against_a_directory_quota_together(s3, carol, bucket):
     assert carol.request("PATCH", f"/v1/policy/{bucket}", b'{"quota": {"bytes": 1000}}').status == 200
     first, second = Upload.begin(s3, bucket, "a").add(bytes(600)), Upload.begin(s3, bucket, "b")

@@ -57,7 +57,9 @@ def test_other_tokens_do_not_find_an_upload(app):
     eve, via = app.holder(), app.other_node
     url, of_back_end = begun(eve, 3, **fields), begun(Holder(app.daemon, app.key), 3, **fields)
     claims = [{"sub": "bob"}, {"sub": None}, {"path": app.bob}, {"max_size": 2}, {"types": ["image/*"]}]
-    others = [app.holder(via=via, **each) for each in (*claims, {"key": signing_key(app.owner)})]
+    limits = [{"level": "read"}, {"level": "append"}, {"path": app.bob}]
+    keys = [signing_key(app.owner, **each) for each in limits] + [signing_key(app.daemon.client("carol"))]
+    others = [app.holder(via=via, **each) for each in claims] + [app.holder(via=via, key=each) for each in keys]
     others += [app.holder(op, via=via) for op in ("read", "create", "replace")]
 
     def statuses(holder, url):
@@ -98,6 +100,68 @@ def test_revocation_ends_an_upload(app):
     url = begun(app.holder(), 1, path=app.new)
     assert app.owner.request("DELETE", f"/v1/keys/{key_id(app.key)}").status == 204
     assert add(app.holder(via=app.other_node), url, 0, b"x").status == 401
+
+
+@pytest.mark.parametrize("level", ["append", "write"])
+def test_an_upload_continues_under_another_key(app, level):
+    old_key, new_key, reader = (signing_key(app.owner, level=each) for each in (level, level, "read"))
+    old, new = app.holder("create", key=old_key), app.holder("create", key=new_key, via=app.other_node)
+    url, without_sub = begun(old, 9, path=app.new), begun(app.holder(key=old_key, sub=None), 1, path=app.new)
+    assert add(old, url, 0, b"abc").status == add(new, url, 3, b"def").status == 204
+    assert app.owner.request("DELETE", f"/v1/keys/{key_id(old_key)}").status == 204
+    assert look(app.holder(key=new_key, sub=None), without_sub).status == 404
+    assert look(app.holder(key=reader), url).status == 404
+    assert offset_of(new, url) == 6
+    assert add(new, url, 6, b"ghi").status == 204
+    assert (offset_of(new, url), app.owner.content(app.new)) == (9, b"abcdefghi")
+
+
+def test_a_finished_upload_ends_with_its_content(app):
+    eve, elsewhere = app.holder(), app.holder(via=app.other_node)
+    changes = (
+        lambda: app.owner.put(app.new, b"B"),
+        lambda: app.owner.delete(app.new),
+        lambda: app.owner.patch(app.new, destination=app.new + "2"),
+    )
+    for change in changes:
+        url = begun(eve, 1, path=app.new, overwrite="true")
+        assert add(eve, url, 0, b"A").status == 204
+        assert app.owner.patch(app.new, content_type="text/plain").status == 200
+        assert (offset_of(elsewhere, url), add(elsewhere, url, 1, b"").status) == (1, 204)
+        assert change().status < 300
+        assert look(elsewhere, url).status == add(elsewhere, url, 1, b"").status == 404
+
+
+def limit_bytes(app, size):
+    order = b'{"quota": {"bytes": %d}}' % size
+    assert app.daemon.client("carol").request("PATCH", "/v1/policy" + app.eve, order).status == 200
+
+
+def test_an_upload_takes_the_place_of_an_earlier_one_of_its_path(app):
+    limit_bytes(app, 500)
+    eve = app.holder()
+    left = begun(eve, 315, path=app.new)
+    assert add(eve, left, 0, bytes(300)).status == 204
+    refused = [
+        create(eve, 315, path=app.new + "2"),
+        create(eve, 501, path=app.new),
+        create(app.holder(sub="bob"), 315, path=app.new),
+    ]
+    assert ([each.status for each in refused], offset_of(eve, left)) == ([507] * 3, 300)
+    again = begun(app.holder(max_size=315), 315, path=app.new)
+    assert look(eve, left).status == 404
+    assert add(eve, again, 0, bytes(315)).status == 204
+
+
+@pytest.mark.parametrize("is_stored", [False, True])
+def test_a_superseded_upload_makes_way_for_other_files(app, is_stored):
+    limit_bytes(app, 700)
+    eve = app.holder()
+    left, again = (begun(eve, 315, path=app.new) for _ in range(2))
+    assert add(eve, again, 0, bytes(315 if is_stored else 1)).status == 204
+    assert offset_of(eve, left) == 0
+    assert create(eve, 315, path=app.new + "2").status == 201
+    assert (look(eve, left).status, look(eve, again).status) == (404, 200)
 
 
 def test_each_sub_has_its_own_limit(app):
