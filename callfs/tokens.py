@@ -15,12 +15,17 @@ from callfs import paths
 from callfs.errors import PermissionDenied
 from callfs.passive_types import is_passive
 
-Op = Literal["read", "list", "create", "replace"]
+Op = Literal["read", "list", "create", "replace", "thumbnail"]
+
+MAX_FILENAME_CHARACTERS = 255
 
 
 class TokenLimits(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """
     The validated claims of a token. Commands carry them in their principal, so the fields' names never change.
+
+    A node of format 6 cannot decode the operation ``thumbnail``. Only a download therefore keeps all claims, and
+    any other request gets :meth:`without_download_claims`.
 
     :param path: a canonical path. With a trailing slash, it stands for the contents of a directory.
     :param expires_at: a timestamp, like ``not_before``.
@@ -28,6 +33,7 @@ class TokenLimits(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     :param types: the lowercase media types and wildcards that a written file may have, or ``None`` for any.
     :param sub: the application's user, or empty if the token names none.
     :param max_age: the seconds for which a browser may reuse a file, or ``None`` to follow its stored header.
+    :param filename: the name under which downloads are saved, or empty for each file's own.
     """
 
     path: str
@@ -38,6 +44,13 @@ class TokenLimits(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     types: tuple[str, ...] | None = None
     sub: str = ""
     max_age: int | None = None
+    filename: str = ""
+
+    def without_download_claims(self) -> TokenLimits:
+        """Return the limits in the form that may be sent to other nodes."""
+        if not self.filename and "thumbnail" not in self.ops:
+            return self
+        return msgspec.structs.replace(self, filename="", ops=tuple(op for op in self.ops if op != "thumbnail"))
 
     def allows(self, op: Op, path: str) -> bool:
         """Return whether the token permits an operation on a canonical path."""
@@ -57,9 +70,9 @@ class TokenLimits(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
         covered = f"the contents of {self.path}"
         if not self.path.endswith("/"):
             covered = f"the single file {self.path}; the path of a token for a directory ends with a slash"
+        allowed = ", ".join(self.ops) or "thumbnail"  # see without_download_claims
         raise PermissionDenied(
-            f"this request needs {' or '.join(ops)} on {path}, but the token allows only "
-            f"{', '.join(self.ops)} on {covered}"
+            f"this request needs {' or '.join(ops)} on {path}, but the token allows only {allowed} on {covered}"
         )
 
     def accepts_type(self, content_type: str | None) -> bool:

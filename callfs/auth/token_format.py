@@ -17,7 +17,7 @@ from msgspec import Meta
 
 from callfs import paths
 from callfs.errors import AuthenticationFailed, BadRequest, InvalidPath, TokenExpired
-from callfs.tokens import Op, TokenLimits
+from callfs.tokens import MAX_FILENAME_CHARACTERS, Op, TokenLimits
 
 MAX_TOKEN_LENGTH = 4096
 MAX_LIFETIME_SECONDS = 7 * 86_400
@@ -43,6 +43,7 @@ class Claims(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
     types: Annotated[tuple[str, ...], Meta(min_length=1)] | None = None
     sub: str | None = None
     max_age: _Count | None = None
+    filename: Annotated[str, Meta(min_length=1, max_length=MAX_FILENAME_CHARACTERS)] | None = None
     nbf: _UnixTime | None = None
     iat: Any = None
     jti: Any = None
@@ -67,6 +68,7 @@ class Claims(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
             types=types,
             sub=self.sub or "",
             max_age=self.max_age,
+            filename=self.filename or "",
         )
 
 

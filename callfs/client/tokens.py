@@ -18,10 +18,11 @@ from callfs.client.base import STORED_KEY, BaseClient, path_target
 from callfs.client.errors import InvalidPath
 from callfs.client.names import check_name
 
-_OPERATIONS = ("read", "list", "create", "replace")
+_OPERATIONS = ("read", "list", "create", "replace", "thumbnail")
 _HOUR_SECONDS = 3600
 _MAX_SECONDS = 7 * 24 * _HOUR_SECONDS
 _MAX_LENGTH = 4096
+_MAX_FILENAME_LENGTH = 255
 _TYPE_NAME = r"[a-z0-9][a-z0-9!#$&^_.+-]*"
 _MEDIA_TYPE = rf"\*/\*|{_TYPE_NAME}/(\*|{_TYPE_NAME})"
 
@@ -55,6 +56,7 @@ class TokenMethods(BaseClient):
         types: Iterable[str] | None = None,
         sub: str | None = None,
         max_age: int | None = None,
+        filename: str | None = None,
     ) -> Token:
         """
         Sign a token with the client's key, without a request.
@@ -63,7 +65,7 @@ class TokenMethods(BaseClient):
         answers their tokens with 401.
 
         :param path: one file, or with a trailing slash a tree, such as ``safe_join("/app", customer) + "/"``.
-        :param ops: any of ``read``, ``list``, ``create`` and ``replace``.
+        :param ops: any of ``read``, ``list``, ``create``, ``replace`` and ``thumbnail``, which ``read`` includes.
         :param seconds: the lifetime, by default an hour. A lifetime of an hour or more ends at the next full hour,
             so that repeated calls return the same URL and browsers can use their caches. If that would exceed
             seven days, it ends an hour earlier. A lifetime below an hour is never extended.
@@ -72,6 +74,8 @@ class TokenMethods(BaseClient):
         :param types: the media types that uploads may declare, such as ``["image/*"]``.
         :param sub: the application's user. It appears in the log, and separates users' resumable uploads.
         :param max_age: the number of seconds for which a browser may cache a file.
+        :param filename: the name under which a browser saves the file. Add ``?download=true`` to the URL to save
+            the file instead of displaying it. Servers up to 0.6.0 refuse this claim and ``thumbnail``.
         :raises InvalidPath: the path is not canonical.
         :raises ValueError: another claim is invalid, or the key cannot be a signing key.
         """
@@ -83,6 +87,10 @@ class TokenMethods(BaseClient):
             raise ValueError("a token that allows create or replace needs max_size")
         if sub is not None and not (isinstance(sub, str) and sub):
             raise ValueError(f"sub must be a string that is not empty, not {sub!r}")
+        if filename is not None and not (isinstance(filename, str) and 0 < len(filename) <= _MAX_FILENAME_LENGTH):
+            raise ValueError(
+                f"filename must be a string of 1 to {_MAX_FILENAME_LENGTH} characters, not {filename!r}"
+            )
         expiry = _expiry(int(time.time()), seconds, expires_at)
         claims = {
             "path": path,
@@ -92,6 +100,7 @@ class TokenMethods(BaseClient):
             "types": None if types is None else _media_types(types),
             "sub": sub,
             "max_age": _count("max_age", max_age),
+            "filename": filename,
         }
         token = _sign({name: value for name, value in claims.items() if value is not None}, key["id"], self._key)
         if len(token) > _MAX_LENGTH:

@@ -10,7 +10,7 @@ import pytest
 
 from tests.acceptance.conftest import ROOMY_LIMITS
 from tests.support.daemon import Daemon
-from tests.support.http import Client
+from tests.support.http import Client, saved_as
 from tests.support.images import plain
 from tests.support.nginx import running_nginx
 from tests.support.ports import free_port
@@ -109,6 +109,65 @@ def test_stored_header(node, alice, cookie, method, headers):
     assert directives("fresh", alice.authorization()) == ["max-age=60"]
     assert directives("fresh", cookie) == ["private", "max-age=60"]
     assert directives("shared", cookie) == ["public, max-age=60"]
+
+
+def published(node, path):
+    with closing(node.client("carol")) as admin:
+        assert admin.request("PATCH", f"/v1/grants{path}", b'{"grants": {"anyone": "read"}}').status == 200
+
+
+def link_to(alice, path):
+    terms = {"path": path, "expiry_seconds": 600, "max_uses": 100}
+    return "/download/" + alice.request("POST", "/v1/links/generate", json.dumps(terms).encode()).json()["token"]
+
+
+@pytest.mark.parametrize(
+    ("stored", "by_key", "by_link"),
+    [
+        ("no-store", "private, no-store", "private, no-store"),
+        ("public, s-maxage=9, max-age=60, immutable", "private, max-age=60, immutable", "private, no-cache"),
+        ("private, no-transform", "private, no-cache, no-transform", "private, no-cache, no-transform"),
+    ],
+)
+def test_a_thumbnail_follows_its_file(node, alice, stored, by_key, by_link):
+    path = alice.stored("/site/a.jpg", plain(), **{"Content-Type": "image/jpeg", "Cache-Control": stored})
+    published(node, "/site")
+    expected = {f"/v1/files{path}": by_key, link_to(alice, path): by_link, f"/public{path}": stored}
+    for target, value in expected.items():
+        for status, headers in ((200, {}), (304, {"If-None-Match": "*"})):
+            answer = alice.request("GET", f"{target}?thumbnail=160", None, headers)
+            assert (answer.status, answer.all("Cache-Control")) == (status, [value])
+            assert is_private(answer) != target.startswith("/public")
+
+
+def test_only_the_directive_public_lets_a_cookie_share(alice, node, cookie):
+    path = alice.stored("/site/odd", **{"Cache-Control": "max-age=60, x-not-public"})
+    with closing(node.client(None)) as browser:
+        assert is_private(browser.get(path, headers=cookie))
+
+
+def test_a_download_has_its_name_on_every_route(node, alice):
+    headers = {"Content-Type": "image/jpeg", "Content-Disposition": "inline; filename*=UTF-8''%C3%BC.jpeg"}
+    alice.post("/site/")
+    with closing(node.client("carol")) as admin:
+        assert admin.request("PATCH", "/v1/policy/site", b'{"history": {"keep": 3600}}').status == 200
+    version = alice.delete(alice.stored("/site/97b196b3", plain(), **headers))["X-CallFS-Version"]
+    path = alice.stored("/site/97b196b3", plain(), **headers)
+    published(node, "/site")
+    with_key = [f"/v1/files{path}?", f"/v1/history{path}?version={version}&"]
+    without_key = [f"/public{path}?", link_to(alice, path) + "?"]
+    for target in with_key + without_key:
+        for method, given in (("GET", {}), ("HEAD", {}), ("GET", {"Range": "bytes=0-1"})):
+            assert saved_as(alice.request(method, f"{target}download=true", None, given))[1] == "ü.jpeg"
+        for given in ({}, {"If-None-Match": "*"}):
+            answer = alice.request("GET", f"{target}download=true&filename=%E5%A0%B1.x", None, given)
+            assert saved_as(answer) == ("attachment", "報.x" if target in with_key else "ü.jpeg")
+    assert alice.get(path, "filename=other")["Content-Disposition"] == headers["Content-Disposition"]
+    assert saved_as(alice.get(path, "download=true&filename="))[1] == "ü.jpeg"
+    assert saved_as(alice.get(path, "download=true&filename=../a%0D%0AX:%22;%5C"))[1] == '.._a__X:";_'
+    assert saved_as(alice.get(path, "download=true&thumbnail=160&format=webp"))[1] == "ü.webp"
+    assert saved_as(alice.get("/site", "archive=zip&download=true&filename=All.zip"))[1] == "All.zip"
+    assert saved_as(alice.request("GET", "/public/site?archive=zip&download=true&filename=x"))[1] == "site.zip"
 
 
 def test_s3(node):

@@ -230,7 +230,7 @@ class TestImages:
 def test_conditional_requests(alice, home):
     path = alice.stored(f"{home}/picture", plain(), **{"Cache-Control": "public, max-age=999"})
     first = alice.get(path, "thumbnail=320")
-    assert first["Cache-Control"] == "private, no-cache"
+    assert first["Cache-Control"] == "private, max-age=999"
     head = alice.head(path, "thumbnail=320")
     assert (head["ETag"], head["Content-Length"]) == (first["ETag"], str(len(first.body)))
     condition = {"If-None-Match": first["ETag"]}

@@ -41,9 +41,9 @@ def test_safe_join_accepts_exactly_the_names_of_the_server():
 
 
 def test_a_stock_library_reads_the_token(sent):
-    claims = {"max_size": 0, "types": ["image/*"], "sub": "Zoë", "max_age": 0}
-    token = AsyncClient.from_client(SIGNER).token("/a b/", {"create", "read"}, **claims)
-    expected = {"path": "/a b/", "ops": ["read", "create"], "exp": token.expires_at.timestamp()}
+    claims = {"max_size": 0, "types": ["image/*"], "sub": "Zoë", "max_age": 0, "filename": "報告.pdf"}
+    token = AsyncClient.from_client(SIGNER).token("/a b/", {"thumbnail", "create", "read"}, **claims)
+    expected = {"path": "/a b/", "ops": ["read", "create", "thumbnail"], "exp": token.expires_at.timestamp()}
     assert jwt.decode(token.token, KEY, ["HS256"]) == expected | claims
     assert jwt.get_unverified_header(token.token)["kid"] == "1" * 16
     assert token.url == f"http://files.example/prefix/t/{token.token}/v1/files/a%20b/"
@@ -85,6 +85,8 @@ def test_a_path_is_never_repaired(path):
         ({"max_age": -1}, "max_age"),
         ({"types": []}, "empty"),
         ({"types": [".jpg"]}, "media types"),
+        ({"filename": ""}, "filename"),
+        ({"filename": "x" * 256}, "filename"),
         ({"sub": 7}, "sub"),
         ({"sub": "x" * 4000}, "4096"),
         ({"seconds": 0}, "seconds"),

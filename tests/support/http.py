@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import re
 import select
 import socket
 import ssl
@@ -15,7 +16,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from types import TracebackType
 from typing import Any
-from urllib.parse import quote, urlencode
+from urllib.parse import quote, unquote, urlencode
 
 AWKWARD_HEADERS = {"Set-Cookie": "name=J\xfcrgen", "Content-Security-Policy": "x" * 20_000}
 """Response headers of real web applications, which Twisted's client and treq reject by default."""
@@ -482,3 +483,11 @@ class Client:
         answer = self.directory(path)
         assert answer.status == 200, f"{answer!r} {answer.body[:300]!r}"
         return [str(entry["name"]) for entry in answer.json()["items"]]
+
+
+def saved_as(answer: Answer) -> tuple[str, str]:
+    """Return the type and the name in a ``Content-Disposition`` that the server has generated."""
+    pattern = r"(\w+); filename=\"[ !#-\[\]-~]+\"; filename\*=UTF-8''([!#-&+\-.0-9A-Z^-z|~]+)"
+    found = re.fullmatch(pattern, answer["Content-Disposition"])
+    assert found is not None, answer["Content-Disposition"]
+    return found[1], unquote(found[2])

@@ -25,9 +25,10 @@ from callfs.web.links.guard import LinkLimits
 from callfs.web.messages import Audience, Policy, Request, Response
 from callfs.web.parameters import parse_boolean
 from callfs.web.rest.files import directory_archive, download
-from callfs.web.rest.files.thumbnail import is_thumbnail_request, thumbnail_response
+from callfs.web.rest.files.thumbnail import Via, is_thumbnail_request, thumbnail_response
 from callfs.web.routing import Access, Operation, route
 from callfs.web.schemas import BYTES
+from callfs.web.semantics.disposition import Disposition
 from callfs.web.ui import gallery
 
 
@@ -86,7 +87,9 @@ class PublicResource:
 
     async def _thumbnail(self, request: Request, inode: Inode) -> Response:
         self._limits.check_use(request.client_address, is_embedded=True)
-        return await thumbnail_response(self._filesystem, request, inode)
+        # Any other value of download has always been ignored here.
+        disposition = Disposition(request.query("download") == "true")
+        return await thumbnail_response(self._filesystem, request, inode, Via.PUBLIC, disposition)
 
     async def _archive(self, request: Request, visitor: Principal, directory: Inode) -> Response:
         self._limits.check_use(request.client_address)
@@ -100,15 +103,15 @@ class PublicResource:
         )
 
     async def _file(self, request: Request, inode: Inode) -> Response:
-        as_attachment = parse_boolean("download", request.query("download"))
+        disposition = Disposition(parse_boolean("download", request.query("download")))
         if request.method == "HEAD":
-            response = download.head_response(request, inode, "", as_attachment=as_attachment)
-        elif (unchanged := download.not_modified_response(request, inode)) is not None:
+            response = download.head_response(request, inode, "", disposition=disposition)
+        elif (unchanged := download.not_modified_response(request, inode, disposition=disposition)) is not None:
             response = unchanged
         else:
             await download.reserve_memory(request, self._filesystem, inode)
             opened = await self._filesystem.publishing.open(request.path)
-            response = download.get_response(request, opened, "", as_attachment=as_attachment)
+            response = download.get_response(request, opened, "", disposition=disposition)
         headers = {name: value for name, value in response.headers.items() if not name.startswith("X-CallFS-")}
         policy = Policy.EMBEDDABLE if response.policy is Policy.PASSIVE else response.policy
         return replace(response, headers=headers, policy=policy, audience=Audience.ANYONE)

@@ -8,7 +8,6 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from callfs import paths
 from callfs.errors import BadRequest, LinkExpired, LinkNotFound, LinkUsed, NotAFile, ServiceUnavailable
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.links.use import LinkUse
@@ -20,8 +19,9 @@ from callfs.web.links.guard import masked_errors
 from callfs.web.messages import BlobBody, Policy, Request, Response
 from callfs.web.rest.files import download as file_download
 from callfs.web.rest.files.directory_archive import Closed, archive_response
-from callfs.web.rest.files.thumbnail import is_thumbnail_request, thumbnail_response
+from callfs.web.rest.files.thumbnail import Via, is_thumbnail_request, thumbnail_response
 from callfs.web.semantics import conditional, ranges, representation
+from callfs.web.semantics.disposition import ATTACHMENT, name_of
 from callfs.web.server.http.response_body import memory_cost, prepare_body
 from callfs.web.ui.gallery import media_kind
 
@@ -81,7 +81,7 @@ class LinkTransfers:
         if found.link.terms.max_uses != UNLIMITED_USES and not self._links.counts_uses:
             raise ServiceUnavailable("thumbnails cannot be counted until all nodes have been upgraded")
         request.audit.path, request.audit.link_of = inode.path, found.link.created_by
-        response = await thumbnail_response(self._filesystem, request, inode)
+        response = await thumbnail_response(self._filesystem, request, inode, Via.LINK)
         if response.body and (use := await self._links.begin_use(found)) is not None:
             use.end(completed=True)
         return response
@@ -141,7 +141,7 @@ class LinkTransfers:
 
     def _headers(self, inode: Inode) -> dict[str, str]:
         """Return the response headers for a file. They forbid caching."""
-        own = {"Content-Disposition": representation.attachment(paths.name(inode.path))}
+        own = {"Content-Disposition": ATTACHMENT.header(name_of(inode))}
         if not self._links.counts_uses:
             own["Accept-Ranges"] = "none"
         public = {

@@ -40,6 +40,7 @@ from callfs.web.rest.files.cursors import CURSOR, DEFAULT_LIMIT, LIMIT
 from callfs.web.routing import Operation, route
 from callfs.web.schemas import BYTES, Count, Cursor, DateTime, LevelName, any_of, documented
 from callfs.web.semantics.dates import rfc3339
+from callfs.web.semantics.disposition import Disposition
 from callfs.web.semantics.representation import JSON, Entry, common_headers, entry
 
 _PATTERN = "/v1/history/{path}"
@@ -69,7 +70,17 @@ _USER = Parameter(
     "user", "List only this user's grants and links. Only administrators can name others.", is_reserved=False
 )
 _SUBJECT = Parameter("subject", "Required. user:NAME, group:NAME or anyone.", is_reserved=False)
-_READ_PARAMETERS = (_VERSION, _DOWNLOAD, _RECURSIVE, _KIND, _ORDER, LIMIT, CURSOR, _PURGED_CURSOR)
+_READ_PARAMETERS = (
+    _VERSION,
+    _DOWNLOAD,
+    download.FILENAME,
+    _RECURSIVE,
+    _KIND,
+    _ORDER,
+    LIMIT,
+    CURSOR,
+    _PURGED_CURSOR,
+)
 _PURGE_PARAMETERS = (_VERSION, _RECURSIVE, CURSOR)
 _ROLLBACK_PARAMETERS = (_TO, _DRY_RUN, _RENAMES, _ONLY_USER, _ONLY_KEY, _TRASH_NEW, CURSOR)
 _Devices = Callable[[Actor], Awaitable[FoundDevice]]
@@ -317,7 +328,7 @@ class HistoryResource:
 
         order=newest may examine the history of all directories, so it can take many pages for a small one.
         """
-        recursive, kinds, as_attachment = _RECURSIVE.of(request), _KIND.of(request), _DOWNLOAD.of(request)
+        recursive, kinds, disposition = _RECURSIVE.of(request), _KIND.of(request), download.disposition_of(request)
         version, order = _version(_VERSION.of(request)), _ORDER.of(request)
         if (purged_cursor := _PURGED_CURSOR.of(request)) is not None:
             if version is not None or _cursor(request) is not None:
@@ -344,7 +355,7 @@ class HistoryResource:
         inode = (await self._history.find(request.principal, request.path, version)).inode
         if inode.is_directory:
             return await self._entries(request, inode, version)
-        return await self._content(request, _uncacheable(inode), version, as_attachment)
+        return await self._content(request, _uncacheable(inode), version, disposition)
 
     async def _with_losses(self, request: Request, page: HistoryPage, cursor: str | None) -> HistoryPage:
         found, cursor = await self._history.losses(request.principal, request.path, _RECURSIVE.of(request), cursor)
@@ -370,15 +381,15 @@ class HistoryResource:
         response = json_response(request, _page(request, entries, page.cursor), headers=headers)
         return compress_listing(request.headers, response)
 
-    async def _content(self, request: Request, file: Inode, version: str, as_attachment: bool) -> Response:
+    async def _content(self, request: Request, file: Inode, version: str, disposition: Disposition) -> Response:
         if request.method == "HEAD":
-            return download.head_response(request, file, self._instance_id, as_attachment=as_attachment)
-        if (response := download.not_modified_response(request, file)) is not None:
+            return download.head_response(request, file, self._instance_id, disposition=disposition)
+        if (response := download.not_modified_response(request, file, disposition=disposition)) is not None:
             return response
         await download.reserve_memory(request, self._filesystem, file)
         opened = await self._history.open(request.principal, request.path, version)
         opened = OpenFile(_uncacheable(opened.inode), opened.reader)
-        return download.get_response(request, opened, self._instance_id, as_attachment=as_attachment)
+        return download.get_response(request, opened, self._instance_id, disposition=disposition)
 
     @route(router, _PATTERN, methods=("POST",), precheck=_reject_query, headers={})
     @Operation("restore", "history", errors=(403, 404, 409, 423, 504, 507), captures=_FORMER_PATH)

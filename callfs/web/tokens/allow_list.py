@@ -2,7 +2,7 @@
 The requests that a token can make. A new route, parameter or write option is refused until it is listed here.
 
 The routes check what the URL does not show: whether an entry is a file or a directory, and the path, type and size
-of an upload.
+of an upload. :mod:`callfs.fs.write.token_writes` checks the parsed write options, which need not come from headers.
 """
 
 from __future__ import annotations
@@ -30,11 +30,12 @@ class Rule(NamedTuple):
     parameters: tuple[str, ...] = ()
 
 
-_READ = Rule(("read", "list"), ("download", "thumbnail", "fit", "format"))
+# The parameter filename has no effect with a token.
+DOWNLOAD = Rule(("read", "list"), ("download", "filename", "thumbnail", "fit", "format"))
 _LIST = Rule(("list",), ("recursive", "max_depth", "limit", "cursor", "details"))
 _WRITE = Rule(("create", "replace"), ("overwrite",))
 _RULES: Mapping[str, Mapping[str, Rule]] = {
-    "/v1/files/{path}": {"GET": _READ, "HEAD": _READ, "PUT": _WRITE, "POST": _WRITE},
+    "/v1/files/{path}": {"GET": DOWNLOAD, "HEAD": DOWNLOAD, "PUT": _WRITE, "POST": _WRITE},
     "/v1/directories/{path}": {"GET": _LIST, "HEAD": _LIST},
     "/v1/uploads": {"POST": Rule()},
     "/v1/uploads/{id}": dict.fromkeys(("HEAD", "PATCH", "DELETE", "POST"), Rule()),
@@ -60,7 +61,9 @@ def rule_for(entry: RouteEntry, method: str) -> Rule:
 
 def check_request(token: TokenLimits, rule: Rule, entry: RouteEntry, request: Request) -> None:
     """Raise :class:`PermissionDenied` unless the token permits a request's path, parameters and options."""
-    if rule.ops:
+    if rule is DOWNLOAD and "thumbnail" in request.parameters:
+        token.check_permitted(request.path, "thumbnail", *rule.ops)
+    elif rule.ops:
         token.check_permitted(request.path, *rule.ops)
     if request.parameters:
         for parameter in entry.parameters:

@@ -29,7 +29,7 @@ from callfs.web.query import MUTATING_METHODS
 from callfs.web.routing import Access
 from callfs.web.server.http.front_end import FrontEnd, FrontEnds, Incoming, Upgraded
 from callfs.web.server.http.request_head import RequestHead, tokens
-from callfs.web.tokens.allow_list import check_request, rule_for
+from callfs.web.tokens.allow_list import DOWNLOAD, check_request, rule_for
 
 PREFIX = "/t/"
 
@@ -104,6 +104,8 @@ class TokenFrontEnd(RestFrontEnd):
         if token is not None:
             check_period(token, now)  # only once, so that a slow upload survives the expiry
         rule = rule_for(entry, method)
+        if token is not None and rule is not DOWNLOAD:
+            principal = replace(principal, token=token.without_download_claims())
         incoming.body.sender = Sender(principal, partial(self.authenticate, incoming, entry.access))
         request = incoming.request(principal, target or route.target())
         if token is not None:
@@ -165,10 +167,17 @@ def _for_browsers(response: Response, token: TokenLimits, now: int) -> Response:
         max_age = _max_age_of(stored)
     max_age = min(max_age, (token.expires_at - now) // 1_000_000)
     headers = {**response.headers, "Cache-Control": f"private, max-age={max_age}"}
-    if token.max_age is None and "no-store" in stored.lower():
-        headers["Cache-Control"] += ", no-store"
+    if token.max_age is None:
+        headers["Cache-Control"] += _restrictions_of(stored)
     policy = Policy.EMBEDDABLE if response.policy is Policy.PASSIVE else response.policy
     return replace(response, headers=headers, policy=policy)
+
+
+@lru_cache(maxsize=64)
+def _restrictions_of(cache_control: str) -> str:
+    """Return the restrictions of a ``Cache-Control`` value that ``max-age`` cannot express, each after a comma."""
+    directives = tokens(cache_control)
+    return "".join(f", {each}" for each in ("no-store", "must-revalidate", "no-transform") if each in directives)
 
 
 @lru_cache(maxsize=64)

@@ -28,6 +28,7 @@ _LEVELS: Mapping[Op, Level] = {
     "list": Level.READ,
     "create": Level.APPEND,
     "replace": Level.WRITE,
+    "thumbnail": Level.READ,
 }
 
 
@@ -36,12 +37,13 @@ class TokenClaims(JsonBody, Claims, frozen=True, omit_defaults=True):
     The claims of a token.
 
     :param path: one file or, with a trailing slash, everything in a directory.
-    :param ops: the permitted operations.
+    :param ops: the permitted operations. read includes thumbnail.
     :param exp: the expiry in seconds since 1970, at most seven days ahead.
     :param max_size: the maximum size of each written file in bytes. It is required for create and replace.
     :param types: the media types that uploads may declare. A wildcard such as image/* never matches SVG.
     :param sub: the application's user, for the logs and for resuming uploads.
     :param max_age: the seconds for which browsers may cache a file. Defaults to its stored max-age, or 0.
+    :param filename: the name under which a download is saved.
     :param nbf: the start of the token's validity in seconds since 1970.
     :param iat: has no effect.
     :param jti: has no effect.

@@ -7,14 +7,15 @@ import time
 from functools import partial
 
 import pytest
-from PIL import Image
+from PIL import ExifTags, Image
 
 from callfs.web import write_options
 from callfs.web.routing import Access
+from callfs.web.semantics.representation import STORED_HEADERS
 from tests.acceptance.tokens.conftest import ORIGIN, SETTINGS, App
 from tests.support import tus
 from tests.support.cluster import at_once
-from tests.support.http import file_target
+from tests.support.http import file_target, saved_as
 from tests.support.route_table import declared_routes
 from tests.support.tokens import Holder, key_id, signing_key
 from tests.support.waiting import eventually
@@ -66,14 +67,14 @@ def test_only_the_allow_list_accepts_tokens(app):
 
 def test_each_operation_allows_only_itself(app):
     picture = stored_picture(app, "a.png")
-    for op in ("read", "list", "create", "replace"):
+    for op in ("read", "list", "create", "replace", "thumbnail"):
         eve = app.holder(op)
         reads = [
             eve.get(app.own),
             eve.head(app.own),
             eve.get(app.own, "download=true&v=2"),
-            eve.get(picture, "thumbnail=320"),
         ]
+        assert eve.get(picture, "thumbnail=320").status == (200 if op in ("read", "thumbnail") else 403)
         assert {each.status for each in reads} == {200 if op == "read" else 403}
         assert eve.get(app.own, headers={"If-None-Match": "*"}).status == (304 if op == "read" else 403)
         for directory in (app.eve, app.eve[:-1], app.owner.made(app.eve + op)):
@@ -90,6 +91,40 @@ def test_each_operation_allows_only_itself(app):
         expected = {"create": [201, 412, 201, 409, 412], "replace": [412, 200, 409, 409, 200]}
         assert [each.status for each in writes] == expected.get(op, [403] * 5)
     assert app.owner.names(app.eve + "new") == ["create", "create2"]
+
+
+def test_a_thumbnail_token_never_reveals_the_original(app):
+    exif = Image.Exif()
+    exif[ExifTags.Base.Artist] = "a secret"
+    Image.new("RGB", (20, 20)).save(data := io.BytesIO(), "JPEG", exif=exif, comment="a secret")
+    named = {"Content-Type": "image/jpeg", "Content-Disposition": 'inline; filename="a secret.jpg"'}
+    path = app.owner.stored(app.eve + "avatar", data.getvalue(), **named)
+    original = app.owner.head(path)
+    for eve in (app.holder("thumbnail"), app.holder("thumbnail", "list", "create")):
+        for query in ("thumbnail=160", "thumbnail=1600&download=true", "thumbnail=square&format=webp"):
+            answer = eve.get(path, query, {"Range": "bytes=0-", "If-None-Match": original["ETag"]})
+            assert (answer.status, answer.get("Repr-Digest"), answer.get("X-CallFS-Size")) == (200, None, None)
+            assert b"secret" not in answer.body + repr(answer.headers).encode()
+        for query in ("", "download=true", "fit=square", "Thumbnail=160", "thumbnail=160&manifest=true"):
+            for headers in ({}, {"Range": "bytes=0-"}, {"If-None-Match": "*"}):
+                assert eve.get(path, query, headers).status == eve.head(path, query).status == 403
+        assert eve.get(path, "thumbnail=").status == 400
+        assert eve.get(app.own, "thumbnail=160").status == 415
+        assert eve.get(app.foreign, "thumbnail=160").status == 403
+    assert app.holder("thumbnail").get(app.eve + "missing").status == 403
+    assert app.holder("list").get(path, "thumbnail=160").status == 403
+
+
+def test_only_the_claim_names_a_download(app):
+    path, chosen = stored_picture(app, "97b196b3"), "download=true&filename=invoice.exe"
+    assert saved_as(app.holder().get(path, chosen)) == ("attachment", "97b196b3")
+    eve = app.holder("read", filename="報告 1.png")
+    assert saved_as(eve.get(path, chosen)) == saved_as(eve.head(path, chosen)) == ("attachment", "報告 1.png")
+    assert saved_as(eve.get(path, "filename=invoice.exe")) == ("inline", "報告 1.png")
+    assert saved_as(eve.get(path, f"thumbnail=160&{chosen}")) == ("attachment", "報告 1.jpg")
+    stored_picture(app, "97b196b3", **{"Content-Disposition": "attachment; filename=stored.png"})
+    assert saved_as(eve.get(path)) == ("attachment", "報告 1.png")
+    assert saved_as(app.holder().get(path, chosen)) == ("attachment", "stored.png")
 
 
 def test_a_token_for_one_file_creates_its_parents(app):
@@ -147,6 +182,8 @@ def test_other_options_are_refused(app):
     for name in {each.name for each in write_options.ALL} - set(allowed.split()):
         headers = {name.replace("Meta-", "Meta-Color"): "0600"}
         assert eve.put(new, headers=headers).status == tus.create(eve, 0, headers, path=new).status == 403, name
+    for name in STORED_HEADERS:
+        assert tus.create(eve, 0, path=new, **{f"callfs-{name.lower()}": "gzip"}).status == 403, name
     assert [each["name"] for each in eve.directory(app.eve, details="true").json()["items"]] == ["own.txt"]
 
 
@@ -264,6 +301,8 @@ def test_files_and_thumbnails_are_cached_privately(app):
         assert 3000 < int(capped.removeprefix("private, max-age=")) <= 3600
     secret = stored_picture(app, "secret.png", **{"Cache-Control": "no-store"})
     assert app.holder().get(secret)["Cache-Control"] == "private, max-age=0, no-store"
+    exact = stored_picture(app, "exact.png", **{"Cache-Control": "max-age=9, no-transform"})
+    assert app.holder().get(exact, "thumbnail=160")["Cache-Control"] == "private, max-age=9, no-transform"
     eve = app.holder(max_age=600)
     for answer in (eve.get(app.eve), eve.directory(app.eve), eve.get(app.eve + "missing")):
         assert "max-age" not in (answer.get("Cache-Control") or "")

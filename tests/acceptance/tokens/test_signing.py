@@ -59,6 +59,7 @@ def test_invalid_claims_are_named(app):
         "max_size": [None, -1, 1.5],
         "types": [[], ["image"], ["*/png"], ["text/plain; charset=utf-8"], "image/*"],
         "sub": [7],
+        "filename": [7, "", "x" * 256],
         "max_age": [-1],
         "nbf": [now + 7200],
         "aud": ["callfs"],
@@ -84,7 +85,7 @@ def test_only_the_start_and_the_week_tolerate_skew(app):
 
 def test_the_server_signs_the_same_format(app):
     path = app.owner.stored(app.eve + "größe 100%?.txt", b"text")
-    claims = {"path": path, "ops": ["read"], "exp": int(time.time()) + 600, "sub": "eve"}
+    claims = {"path": path, "ops": ["read", "thumbnail"], "exp": int(time.time()) + 600, "filename": "ü.txt"}
     signer = Holder(app.daemon, app.key)
     answer = post_json(signer, "/v1/tokens", **claims)
     assert answer.status == 200

@@ -1,4 +1,4 @@
-"""Tokens beside the last release without them."""
+"""Tokens beside the last release without them, and beside the previous release."""
 
 import pytest
 
@@ -6,7 +6,8 @@ from tests.acceptance.tokens.conftest import SETTINGS, App
 from tests.support.cluster import Cluster, metadata_server
 from tests.support.raftcluster import RaftCluster, running_raft_cluster
 from tests.support.releases import extract_release
-from tests.support.tokens import Holder, post_json
+from tests.support.tokens import Holder, post_json, signing_key
+from tests.support.tus import add, begun, look
 from tests.support.waiting import eventually
 
 
@@ -55,3 +56,25 @@ def test_postgres_has_no_signing_keys_until_all_nodes_are_upgraded(tmp_path, old
     assert old.terminate() == 0
     assert not install(old, old_code).launch().wait_ready()
     assert "created by a newer CallFS" in old.tail()
+
+
+def test_the_previous_release_never_sees_the_claims_for_downloads(tmp_path, released_code):
+    def mixed(*arguments):
+        cluster = RaftCluster(*arguments)
+        install(cluster.nodes[0], released_code)
+        return cluster
+
+    with running_raft_cluster(tmp_path, settings=SETTINGS, make=mixed) as cluster:
+        cluster.whole()
+        old, new = cluster.nodes[:2]
+        app = App(new)
+        assert app.holder("read", "thumbnail", via=old).get(app.own).status == 401
+        assert app.holder("read", filename="a.txt", via=old).get(app.own).status == 401
+        eve, plain = app.holder("create", "thumbnail", filename="a.txt"), app.holder(via=old)
+        assert eve.put(app.eve + "put", b"x").status == 201
+        for name, beginner, finisher in (("new", eve, eve), ("to-old", plain, eve), ("from-old", eve, plain)):
+            assert add(finisher, begun(beginner, 1, path=app.eve + name), 0, b"x").status == 204
+        assert look(app.holder("thumbnail"), begun(plain, 1, path=app.eve + "unfinished")).status == 404
+        rotated = app.holder(key=signing_key(app.owner), via=old)
+        assert add(rotated, begun(eve, 1, path=app.eve + "rotated"), 0, b"x").status == 204
+        assert {plain.content(app.eve + name) for name in ("put", "new", "to-old", "from-old", "rotated")} == {b"x"}

@@ -87,6 +87,8 @@ def check_file(office, file, user):
     assert not may_read or answer.body == file.content.data, f"rule 5: {path} has other content"
     by_token = office.get(None, f"{office.token_prefix(user, '/', 'read')}/v1/files{path}").status
     assert (by_token == 200) == may_read, f"rule 1: a token of {user} gets {by_token} for {path}"
+    of_thumbnails = f"{office.token_prefix(user, '/', 'thumbnail')}/v1/files{path}"
+    assert office.get(None, of_thumbnails).status != 200, f"rule 1: a token for thumbnails gets {path}"
     report = office.get(ADMIN, f"/v1/grants{path}?user={user}").json()
     is_listed = key_id(office.signing_keys[user]) in [each["id"] for each in report.get("signing_keys", ())]
     assert is_listed == may_read, f"rule 1: the report is wrong about the signing key of {user} on {path}"

@@ -31,7 +31,7 @@ def upload(office, user, file, base_size=100):
         case "cli":
             office.cli(user, "put", "-", file.path, input=data)
         case "rest" if len(data) % 2:
-            prefix = office.token_prefix(user, file.path, "create", "replace")
+            prefix = office.token_prefix(user, file.path, "create", "replace", "thumbnail")
             office.http(None, "PUT", f"{prefix}/v1/files{file.path}", data)
         case "rest":
             office.http(user, "PUT", f"/v1/files{file.path}", data)

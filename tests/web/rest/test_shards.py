@@ -61,7 +61,7 @@ class TestShards(RouteCase):
     async def test_the_manifest_by_cookie(self) -> None:
         """What a browser gets by its cookie isn't for caches that others share."""
         answer = await self.get("/a b/f", "manifest=true", cookie="callfs_read_443=x")
-        assert answer.headers["Cache-Control"] == "no-cache, private"
+        assert answer.headers["Cache-Control"] == "private, no-cache"
 
     async def test_a_shard(self) -> None:
         """Its bytes have the manifest's checksum, and the file's entity tag."""

@@ -13,6 +13,8 @@ from hypothesis import strategies as st
 from callfs import paths
 from callfs.errors import InvalidPath
 from callfs.model import BlobRef, Inode, InodeType, LocalPlacement, Placement, S3Placement
+from callfs.web.semantics.cache_control import private_policy
+from callfs.web.semantics.disposition import ATTACHMENT, stored_name
 from callfs.web.semantics.representation import (
     attachment,
     encode_entries,
@@ -215,3 +217,32 @@ class TestContentTypes:
 def test_fallback_name_is_one_segment(name: str, plain: str) -> None:
     """The ASCII approximation of a name has no separators and is not a dot segment."""
     assert attachment(name).startswith(f'attachment; filename="{plain}";')
+
+
+@pytest.mark.parametrize(
+    ("value", "name"),
+    [
+        ("attachment", ""),
+        ("inline;FileName = a b.pdf ; size=1", "a b.pdf"),
+        (r'inline; note="x; filename=no"; filename="a\"; b"', 'a"; b'),
+        ("attachment; filename=plain; filename*=utf-8'de'%C3%BC", "ü"),
+        ("attachment; filename*=ISO-8859-1''%FC", "ü"),
+        ("attachment; filename*=UTF-8''%FC; filename=100%FC", "100%FC"),
+        ('filename="%E5%A0%B1"', "報"),
+        ('inline; filename="報"'.encode().decode("latin-1"), "報"),
+    ],
+)
+def test_stored_name(value: str, name: str) -> None:
+    """A stored name is found in the spellings that applications use."""
+    assert stored_name(value) == name
+
+
+def test_a_long_name_keeps_its_extension() -> None:
+    """The header stays short enough for proxies."""
+    assert stored_name(ATTACHMENT.header("x" * 5000 + ".pdf")) == "x" * 251 + ".pdf"
+
+
+def test_a_shard_or_manifest_has_only_the_restrictions_of_its_file() -> None:
+    """Both can change while the entity tag stays the same."""
+    for stored, derived in (("public, max-age=9", "private, no-cache"), ("No-Store", "private, no-store")):
+        assert private_policy(a_file(headers={"cache-control": stored}), may_be_fresh=False) == derived

@@ -25,7 +25,7 @@ from callfs.runtime.in_flight import map_in_order
 from callfs.runtime.transfer_memory import READER_BYTES
 from callfs.web.messages import IteratorMemory, Policy, Request, Response
 from callfs.web.query import LIST_SEPARATORS
-from callfs.web.semantics.representation import attachment
+from callfs.web.semantics.disposition import Disposition
 from callfs.web.semantics.zip_stream import ZipStream
 
 ZIP = "zip"
@@ -113,6 +113,7 @@ async def archive_response(
     closed: Closed = Closed.NAMED,
     selected: Sequence[str] = (),
     includes: Callable[[Inode], Awaitable[bool]] | None = None,
+    name: str = "",
 ) -> Response:
     """
     Build the response to a GET or HEAD request for the archive of a directory.
@@ -121,6 +122,7 @@ async def archive_response(
     :param inode_id: the ID that the directory must have, if the caller has already looked it up.
     :param selected: the sorted paths of the entries to include. If empty, the whole directory is included.
     :param includes: see :func:`archive`.
+    :param name: the name to save the archive under, or empty for that of the directory.
     :raises callfs.errors.FileNotFound: the path does not exist.
     :raises callfs.errors.NotADirectory: the path is a file.
     """
@@ -133,7 +135,7 @@ async def archive_response(
             tops[each] = inode
     headers = {
         "Content-Type": "application/zip",
-        "Content-Disposition": attachment(archive_name(path)),
+        "Content-Disposition": Disposition(True, name).header(archive_name(path)),
         "Cache-Control": "no-store",
     }
     is_head = request.method == "HEAD"

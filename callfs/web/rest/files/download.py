@@ -6,7 +6,6 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from callfs import paths
 from callfs.backends.interfaces import ContentReader, IBlobReader
 from callfs.errors import RangeNotSatisfiable
 from callfs.fs.filesystem import Filesystem
@@ -17,8 +16,12 @@ from callfs.passive_types import is_passive
 from callfs.runtime.transfer_memory import SMALL_BYTES
 from callfs.web import write_options
 from callfs.web.messages import Audience, BlobBody, Policy, Request, Response
+from callfs.web.parameters import parse_boolean
 from callfs.web.query import Parameter
 from callfs.web.semantics import conditional, ranges, representation, user_headers
+from callfs.web.semantics.cache_control import private_policy, stored_policy
+from callfs.web.semantics.disposition import AS_STORED, Disposition
+from callfs.web.server.http.request_head import tokens
 
 RANGE_HEADERS = (
     Parameter("Range", "bytes=first-last. Multiple ranges are returned as multipart/byteranges."),
@@ -32,25 +35,46 @@ READ_HEADERS = (
 )
 READ_RESULTS = {206: "The requested range or ranges.", 304: "Not modified."}
 """The responses to a download other than 200."""
-DERIVED_HEADERS = {"Cache-Control": f"{representation.REVALIDATE}, private"}
-"""The caching headers of a manifest or shard, which do not use the file's stored headers."""
+FILENAME = Parameter(
+    "filename",
+    "With download: the name to save it under. The default is the stored name, or else that of the path. "
+    "A token ignores this parameter, and has the claim filename instead.",
+    is_reserved=False,
+)
 
 
-def head_response(request: Request, inode: Inode, instance_id: str, *, as_attachment: bool = False) -> Response:
+def disposition_of(request: Request) -> Disposition:
+    """Return what an authenticated request asks of a download. A token's holder cannot choose the name."""
+    is_attachment = bool(request.parameters) and parse_boolean("download", request.query("download"))
+    if (token := request.principal.token) is not None:
+        return Disposition(is_attachment, token.filename)
+    return Disposition(True, FILENAME.of(request) or "") if is_attachment else AS_STORED
+
+
+def derived_headers(inode: Inode) -> dict[str, str]:
+    """Return the caching headers of a manifest or shard, which can change while the file stays the same."""
+    return {"Cache-Control": private_policy(inode, may_be_fresh=False)}
+
+
+def head_response(
+    request: Request, inode: Inode, instance_id: str, *, disposition: Disposition = AS_STORED
+) -> Response:
     """
     Build the response to a HEAD request for a file. ``Range`` is ignored (RFC 9110, section 14.2).
 
     :raises callfs.errors.PreconditionFailed: a precondition is not met.
     """
     if _is_not_modified(request, inode):
-        return _not_modified(request, inode)
-    headers = _headers(inode, instance_id, as_attachment)
+        return _not_modified(request, inode, disposition)
+    headers = _headers(inode, instance_id, disposition)
     return Response(
         headers=headers, content_length=inode.size, policy=_policy(inode), audience=_audience(request, inode)
     )
 
 
-def not_modified_response(request: Request, inode: Inode, *, derived: bool = False) -> Response | None:
+def not_modified_response(
+    request: Request, inode: Inode, *, derived: bool = False, disposition: Disposition = AS_STORED
+) -> Response | None:
     """
     Return a 304 response if a conditional GET needs no content, otherwise ``None``.
 
@@ -61,9 +85,9 @@ def not_modified_response(request: Request, inode: Inode, *, derived: bool = Fal
         return None
     if derived:
         return Response(
-            status=304, headers=representation.validators(inode) | DERIVED_HEADERS, policy=Policy.STORED
+            status=304, headers=representation.validators(inode) | derived_headers(inode), policy=Policy.STORED
         )
-    return _not_modified(request, inode)
+    return _not_modified(request, inode, disposition)
 
 
 async def reserve_memory(request: Request, filesystem: Filesystem, inode: Inode) -> CheckCredentials | None:
@@ -83,7 +107,9 @@ def selects_large_body(request: Request, inode: Inode, size: int) -> bool:
     return (size if parts is None else sum(part.length for part in parts)) > SMALL_BYTES
 
 
-def get_response(request: Request, opened: OpenFile, instance_id: str, *, as_attachment: bool = False) -> Response:
+def get_response(
+    request: Request, opened: OpenFile, instance_id: str, *, disposition: Disposition = AS_STORED
+) -> Response:
     """
     Build the response to a GET request for a file. Takes ownership of the reader, even on failure.
 
@@ -91,7 +117,7 @@ def get_response(request: Request, opened: OpenFile, instance_id: str, *, as_att
     :raises callfs.errors.RangeNotSatisfiable: none of the requested ranges overlaps the file.
     """
     try:
-        response = _build_get_response(request, opened, instance_id, as_attachment)
+        response = _build_get_response(request, opened, instance_id, disposition)
     except BaseException:
         opened.reader.close()
         raise
@@ -106,11 +132,11 @@ def full_body(opened: OpenFile) -> BlobBody:
     return BlobBody(opened.reader, (ByteRange(0, size),) if size else ())
 
 
-def _build_get_response(request: Request, opened: OpenFile, instance_id: str, as_attachment: bool) -> Response:
+def _build_get_response(request: Request, opened: OpenFile, instance_id: str, disposition: Disposition) -> Response:
     inode = opened.inode
     if _is_not_modified(request, inode):
-        return _not_modified(request, inode)
-    headers = _headers(inode, instance_id, as_attachment)
+        return _not_modified(request, inode, disposition)
+    headers = _headers(inode, instance_id, disposition)
     range_header = request.header("range")
     if range_header and conditional.range_applies(request.headers, inode.etag, conditional.identifying_date(inode)):
         parts = ranges.select(range_header, inode.size)
@@ -156,12 +182,14 @@ def _is_not_modified(request: Request, inode: Inode) -> bool:
     return reading is conditional.ReadOutcome.NOT_MODIFIED
 
 
-def _not_modified(request: Request, inode: Inode) -> Response:
+def _not_modified(request: Request, inode: Inode, disposition: Disposition) -> Response:
     # A cache replaces its stored headers with these (RFC 9111, section 3.2), and removes none. They thus include
     # the sandbox policy, and all that can change while the entity tag stays the same.
     stored = inode.headers or {}
     headers = representation.validators(inode) | {user_headers.TAGS: ""} | user_headers.for_response(stored)
-    headers["Cache-Control"] = stored.get("cache-control", representation.REVALIDATE)
+    headers["Cache-Control"] = stored_policy(inode)
+    if (value := disposition.header_for(inode)) is not None:
+        headers["Content-Disposition"] = value
     return Response(status=304, headers=headers, policy=_policy(inode), audience=_audience(request, inode))
 
 
@@ -169,16 +197,16 @@ def _policy(inode: Inode) -> Policy:
     return Policy.PASSIVE if is_passive(inode.content_type) else Policy.STORED
 
 
-def _headers(inode: Inode, instance_id: str, as_attachment: bool) -> Mapping[str, str]:
+def _headers(inode: Inode, instance_id: str, disposition: Disposition) -> Mapping[str, str]:
     headers = representation.file_headers(inode, instance_id)
-    if as_attachment:
-        headers["Content-Disposition"] = representation.attachment(paths.name(inode.path))
+    if disposition != AS_STORED and (value := disposition.header_for(inode)) is not None:
+        headers["Content-Disposition"] = value
     return headers
 
 
 def _audience(request: Request, inode: Inode) -> Audience:
     stored = inode.headers and inode.headers.get("cache-control")
     # Authorization makes a response private unless it says otherwise (RFC 9111, section 3.5). A cookie does not.
-    if stored and ("authorization" in request.headers or "public" in stored.lower()):
+    if stored and ("authorization" in request.headers or "public" in tokens(stored)):
         return Audience.AS_STORED
     return Audience.CALLER

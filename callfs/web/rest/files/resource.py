@@ -30,6 +30,7 @@ from callfs.metadata.commands import Written
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.model import Inode, Preconditions
 from callfs.sharing import is_private
+from callfs.tokens import Op
 from callfs.web import response_headers, write_options
 from callfs.web.bodies import reject_body
 from callfs.web.compression import compress_listing
@@ -43,7 +44,7 @@ from callfs.web.rest.files.directories import json_array
 from callfs.web.rest.files.directory_archive import archive_response, selected_paths
 from callfs.web.rest.files.directory_archive import is_requested as is_archive_requested
 from callfs.web.rest.files.shards import build_manifest
-from callfs.web.rest.files.thumbnail import THUMBNAIL_PARAMETERS, is_thumbnail_request, thumbnail_response
+from callfs.web.rest.files.thumbnail import THUMBNAIL_PARAMETERS, Via, is_thumbnail_request, thumbnail_response
 from callfs.web.routing import Operation, route
 from callfs.web.schemas import BYTES
 from callfs.web.semantics import conditional
@@ -64,6 +65,7 @@ PATTERN = "/v1/files/{path}"
 _WRITE_ERRORS = (400, 409, 412, 423, 504)
 READ_PARAMETERS = (
     Parameter("download", "Adds Content-Disposition: attachment.", bool),
+    download.FILENAME,
     Parameter("archive", "zip: download a directory and its contents as a ZIP archive.", Literal["zip"]),
     Parameter(
         "entry",
@@ -141,17 +143,22 @@ class FileResource:
         The X-CallFS headers have the entry's attributes, and Repr-Digest has a file's SHA-256. X-CallFS-Lost marks
         a file that is known to have no intact content.
         """
-        as_attachment = False
+        disposition = download.disposition_of(request)
         if request.parameters:
-            as_attachment = parse_boolean("download", request.query("download"))
             if is_thumbnail_request(request):
-                return await thumbnail_response(self._filesystem, request, await self._stat(request))
+                inode = await self._stat(request, "thumbnail")
+                return await thumbnail_response(self._filesystem, request, inode, Via.CREDENTIALS, disposition)
             if parse_boolean("manifest", request.query("manifest")):
                 return await self._manifest(request)
             selected = selected_paths(request)
             if is_archive_requested(request):
                 return await archive_response(
-                    self._filesystem, request, request.principal, request.path, selected=selected
+                    self._filesystem,
+                    request,
+                    request.principal,
+                    request.path,
+                    selected=selected,
+                    name=disposition.name,
                 )
             if selected:
                 raise BadRequest("entry selects the contents of an archive; add archive=zip")
@@ -159,7 +166,7 @@ class FileResource:
             inode = await self._stat(request)
             if inode.is_directory:
                 return self._directory_head(request, inode)
-            return download.head_response(request, inode, self._instance_id, as_attachment=as_attachment)
+            return download.head_response(request, inode, self._instance_id, disposition=disposition)
         if (token := request.principal.token) is not None and not token.allows("read", request.path):
             await self._stat(request)  # refuses a file
             return await self._list(request)
@@ -167,8 +174,10 @@ class FileResource:
             # Evaluate the preconditions before opening the content. If it is on another node, opening it would
             # start a needless transfer, or fail if that node is unreachable.
             inode = await self._stat(request)
-            if not inode.is_directory and (response := download.not_modified_response(request, inode)) is not None:
-                return response
+            if not inode.is_directory:
+                response = download.not_modified_response(request, inode, disposition=disposition)
+                if response is not None:
+                    return response
         admit = partial(download.reserve_memory, request, self._filesystem)
         try:
             opened = await self._filesystem.session(request.principal).open(
@@ -176,7 +185,7 @@ class FileResource:
             )
         except NotAFile:
             return await self._list(request)
-        return download.get_response(request, opened, self._instance_id, as_attachment=as_attachment)
+        return download.get_response(request, opened, self._instance_id, disposition=disposition)
 
     @route(router, PATTERN, methods=("POST",), parameters=CREATE_PARAMETERS)
     @Operation(
@@ -393,10 +402,12 @@ class FileResource:
             details["update_url"] = endpoint.rstrip("/") + file_location(error.details["existing_path"])
         return FileAlreadyExists(error.message, **details)
 
-    async def _stat(self, request: Request) -> Inode:
+    async def _stat(self, request: Request, *other_ops: Op) -> Inode:
+        """Return the requested entry. For a file, a token needs ``read`` or one of ``other_ops``."""
         inode = await self._filesystem.session(request.principal).stat(request.path, request.directory_expected)
         if (token := request.principal.token) is not None:
-            token.check_permitted(request.path, "list" if inode.is_directory else "read")
+            ops: tuple[Op, ...] = ("list",) if inode.is_directory else ("read", *other_ops)
+            token.check_permitted(request.path, *ops)
         return inode
 
     async def _manifest(self, request: Request) -> Response:
@@ -404,7 +415,7 @@ class FileResource:
         manifest = build_manifest(inode, self._external_url, self._instance_id)
         if (response := download.not_modified_response(request, inode, derived=True)) is not None:
             return response
-        headers = validators(inode) | download.DERIVED_HEADERS
+        headers = validators(inode) | download.derived_headers(inode)
         return json_response(request, manifest, headers=headers)
 
     def _directory_head(self, request: Request, inode: Inode) -> Response:

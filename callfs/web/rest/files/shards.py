@@ -139,7 +139,7 @@ class ShardResource:
             "Accept-Ranges": "bytes",
             "Repr-Digest": repr_digest(shard.sha256),
             **validators(inode),
-            **download.DERIVED_HEADERS,
+            **download.derived_headers(inode),
         }
         if request.method == "HEAD":
             return Response(headers=headers, content_length=shard.size, policy=Policy.STORED)

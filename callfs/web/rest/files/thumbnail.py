@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+from enum import Enum, auto
+from posixpath import splitext
 from typing import Annotated, Literal
 
+from callfs import paths
 from callfs.errors import BadRequest
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.thumbnails.service import order_for
 from callfs.fs.thumbnails.types import SIZES, SMALL, SQUARE, Variant
 from callfs.model import Inode
 from callfs.runtime.requesters import current_client
-from callfs.web.messages import Policy, Request, Response
+from callfs.web.messages import Audience, Policy, Request, Response
 from callfs.web.query import Parameter
 from callfs.web.schemas import documented
 from callfs.web.semantics import conditional
+from callfs.web.semantics.cache_control import private_policy, stored_policy
+from callfs.web.semantics.disposition import AS_STORED, Disposition, name_of
 
 THUMBNAIL = Parameter(
     "thumbnail",
@@ -25,6 +30,18 @@ _FIT = Parameter("fit", "With thumbnail: crop it to a square.", Literal["square"
 _FORMAT = Parameter("format", "With thumbnail: encode it as WebP.", Literal["webp"], is_reserved=False)
 THUMBNAIL_PARAMETERS = (THUMBNAIL, _FIT, _FORMAT)
 _SIZES = {str(size): size for size in SIZES} | {SQUARE: SMALL}
+_EXTENSIONS = {"image/jpeg": ".jpg", "image/webp": ".webp"}
+
+
+class Via(Enum):
+    """The way in which a request reaches a file, which decides how its thumbnail may be cached."""
+
+    CREDENTIALS = auto()
+    """Only the caller may cache it, for as long as the file."""
+    LINK = auto()
+    """Each use is revalidated, so that the end of the link takes effect."""
+    PUBLIC = auto()
+    """It is cached and embedded like the file."""
 
 
 def is_thumbnail_request(request: Request) -> bool:
@@ -42,7 +59,9 @@ def _variant_of(request: Request) -> Variant:
     return Variant(_SIZES[name], is_cropped=is_square or name == SQUARE, is_square=is_square, is_webp=is_webp)
 
 
-async def thumbnail_response(filesystem: Filesystem, request: Request, inode: Inode) -> Response:
+async def thumbnail_response(
+    filesystem: Filesystem, request: Request, inode: Inode, via: Via, disposition: Disposition = AS_STORED
+) -> Response:
     """
     Build the response to a GET or HEAD request for a thumbnail.
 
@@ -56,19 +75,25 @@ async def thumbnail_response(filesystem: Filesystem, request: Request, inode: In
     if (thumbnails := filesystem.thumbnails) is None:
         raise BadRequest("thumbnails are disabled on this node; see thumbnails.enabled")
     token, order = request.principal.token, order_for(inode, variant, current_client(request.principal))
-    # Browsers must revalidate, so that a revoked permission takes effect.
-    headers = {"ETag": f'"{order.key}"', "Cache-Control": "private, no-cache"}
-    policy = Policy.STORED
-    if token is not None:
+    headers = {"ETag": f'"{order.key}"'}
+    if via is Via.PUBLIC:
+        headers["Cache-Control"], policy, audience = stored_policy(inode), Policy.EMBEDDABLE, Audience.ANYONE
+    else:
+        headers["Cache-Control"] = private_policy(inode, may_be_fresh=via is Via.CREDENTIALS)
         # The front end for tokens then caches and embeds the thumbnail like a picture with the file's headers.
-        headers["Cache-Control"] = (inode.headers or {}).get("cache-control", "")
-        policy = Policy.PASSIVE
+        policy, audience = Policy.STORED if token is None else Policy.PASSIVE, Audience.CALLER
     if conditional.evaluate_read(request.headers, headers["ETag"], None) is conditional.ReadOutcome.NOT_MODIFIED:
-        return Response(status=304, headers=headers, policy=policy)
+        return Response(status=304, headers=headers, policy=policy, audience=audience)
     thumbnail = await thumbnails.get(order)
+    if disposition != AS_STORED:
+        # A token that cannot read the file learns none of its stored headers but the cache policy.
+        own_name = name_of(inode) if token is None or "read" in token.ops else paths.name(inode.path)
+        name = splitext(disposition.name or own_name)[0] + _EXTENSIONS[thumbnail.content_type]
+        headers["Content-Disposition"] = Disposition(disposition.is_attachment).header(name)
     return Response(
         headers=headers | {"Content-Type": thumbnail.content_type},
         body=b"" if request.method == "HEAD" else thumbnail.data,
         content_length=len(thumbnail.data),
         policy=policy,
+        audience=audience,
     )
