@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -49,7 +48,6 @@ from callfs.runtime.unadmitted import AdmissionRequired, may_reclaim
 R = TypeVar("R")
 
 _MAX_ATTEMPTS = 5
-_HINT_SECONDS = 60.0
 _UNLOCKED_WRITES = 1000
 """A write commits concurrently with others only if this many like it fit into each of its quotas."""
 
@@ -81,7 +79,13 @@ async def apply_with_usage(
     :param requester: see :func:`callfs.fs.context.locked`.
     """
     requester = requester or requesters.current()  # the request can end before the totals have been read
-    attempt, accounts = attempt or context.metadata.apply, _expected_accounts(context, command)
+    attempt, hints = attempt or context.metadata.apply, context.usage.hints
+    accounts: Collection[str] = ()
+    if isinstance(command, CreateFile | PutFile) and not isinstance(command, KeepUnfinished):
+        # Among many children, most writes are the first in a while. A query costs less than a rejected command.
+        if hints.lacks_child(command.path, context.clock.seconds()):
+            hints.note_chain(await context.metadata.get_chain(command.path), command.path, context.clock.seconds())
+        accounts = _expected_accounts(context, command)
     if guard is not None:
         attempt, accounts = partial(_guarded, guard, attempt), {*accounts, *guard.accounts}
     for _ in range(_MAX_ATTEMPTS):
@@ -97,7 +101,7 @@ async def apply_with_usage(
             if (needed := conflict.details.get(NEEDED_ACCOUNTS)) is None:
                 raise
         accounts = {*accounts, *needed}
-        _remember(context, {path: account for account, path in needed.items() if path})
+        hints.note_accounts({path: account for account, path in needed.items() if path}, context.clock.seconds())
     raise Conflict("the quotas of the destination kept changing; try again")
 
 
@@ -134,9 +138,12 @@ async def _attempt_in_turn(
     requester: Requester | None,
 ) -> Any:
     """Attempt a command with the totals. Near a limit, wait for the other commands, so that their growth counts."""
+    tight: Collection[str] = ()
     if isinstance(command, CreateFile | PutFile):
         quotas = await _quotas_of(context, command.principal, accounts)
-        if (bounds := await _ample_bounds(context, quotas, command.blob.size)) is not None:
+        if not any(_has_room(Totals(1, 0), quota, command.blob.size) for quota in quotas.values()):
+            tight = accounts  # even with one file, these quotas need their locks
+        elif (bounds := await _ample_bounds(context, quotas, command.blob.size)) is not None:
             # The quota may just have been lowered. Only exact totals may refuse a write.
             with suppress(QuotaExceeded):
                 return await attempt(replace(command, usage=bounds))
@@ -144,9 +151,10 @@ async def _attempt_in_turn(
     size = command.blob.size if isinstance(command, CreateFile | PutFile) else 0
     appended_to = command.object_path if isinstance(command, PutPart) and command.offset is not None else ""
     read = partial(_read, context, command.principal, accounts, size, completed_id, appended_to)
-    reading = await read()
-    if not (tight := await _tight_accounts(context, command, reading)):
-        return await attempt(await _with_usage(context, command, reading))
+    if not tight:
+        reading = await read()
+        if not (tight := await _tight_accounts(context, command, reading)):
+            return await attempt(await _with_usage(context, command, reading))
     async with locked(context, *(QUOTA_PREFIX + account for account in tight), requester=requester):
         return await attempt(await _with_usage(context, command, await read()))
 
@@ -199,13 +207,11 @@ async def _quotas_of(context: FileContext, principal: Principal, accounts: Colle
 
 async def _quota_of(context: FileContext, directory_id: str) -> Quota:
     """Return the quota that a directory had within the last second."""
-    quota, read_seconds = context.usage.quota_hints.get(directory_id, (NO_QUOTA, -math.inf))
-    if context.clock.seconds() > read_seconds + 1:
+    if (quota := context.usage.hints.quota_of(directory_id, context.clock.seconds())) is None:
         directory = await context.metadata.get_by_id(directory_id)
-        parent_id = directory and directory.parent_id
-        parent = await context.metadata.get_by_id(parent_id) if parent_id else None
+        parent = None if directory is None else await context.metadata.get_by_id(directory.parent_id)
         quota = NO_QUOTA if directory is None else quota_in(parent, directory)
-        context.usage.quota_hints[directory_id] = quota, context.clock.seconds()
+        context.usage.hints.note_quota(directory_id, quota, parent, context.clock.seconds())
     return quota
 
 
@@ -263,24 +269,10 @@ async def _check_history(
     return limit
 
 
-def _expected_accounts(context: FileContext, command: Command[Any]) -> Collection[str]:
+def _expected_accounts(context: FileContext, command: CreateFile | PutFile) -> Collection[str]:
     """Return the accounts that a write probably needs. A correct guess saves a rejected command."""
-    if not isinstance(command, CreateFile | PutFile) or isinstance(command, KeepUnfinished):
-        return ()
-    hints, quota = context.usage.hints, command.principal.quota
-    if not hints and quota is None:
-        return ()
-    if context.clock.seconds() >= context.usage.hints_expire_seconds:
-        hints.clear()
-        context.usage.quota_hints.clear()
-    accounts = [hints[path] for path in paths.ancestors(command.path) if path in hints]
-    return accounts if quota is None else [*accounts, user_account(command.principal.user)]
-
-
-def _remember(context: FileContext, accounts_by_path: dict[str, str]) -> None:
-    if not context.usage.hints:
-        context.usage.hints_expire_seconds = context.clock.seconds() + _HINT_SECONDS
-    context.usage.hints.update(accounts_by_path)
+    accounts = context.usage.hints.accounts_above(command.path, context.clock.seconds())
+    return accounts if command.principal.quota is None else [*accounts, user_account(command.principal.user)]
 
 
 async def _read(
@@ -353,10 +345,7 @@ async def check_size(
     if not (demands := write_demands(principal, path, chain, existing, size, context.now())):
         return None
     quotas = {each.account: each.quota for each in demands if each.account != NEW_DIRECTORY}
-    directories = {each.chain[-1].path: each.account for each in demands if each.chain and each.account in quotas}
-    _remember(context, directories)
-    for account in directories.values():
-        context.usage.quota_hints[account] = quotas[account], context.clock.seconds()
+    context.usage.hints.note_chain(chain, path, context.clock.seconds())
     are_counted = len(quotas) == len(demands)
     if will_recheck and not reserved and are_counted and await _ample_bounds(context, quotas, size):
         return _UNLOCKED_WRITES * size

@@ -18,6 +18,7 @@ corrected with the feed entries that were appended while it was read.
 ``steps.py``         Stores the ledger's results, for :mod:`callfs.jobs.usage`
 ``reader.py``        Reads totals that include the entries that the job has yet to apply
 ``bounds.py``        Keeps upper bounds of those totals, which are cheaper to bring up to date
+``hints.py``         Remembers which directories have quotas
 ``open_uploads.py``  Keeps a copy of the index of unfinished uploads
 ``multipart.py``     Counts each unfinished multipart upload as one file of its user
 ``overwrites.py``    Credits shared uploads with the files that they will replace

@@ -17,6 +17,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from callfs.errors import Conflict, InsufficientStorage, OutcomeUnknown, ServiceUnavailable
 from callfs.fs.usage.bounds import UsageBounds
+from callfs.fs.usage.hints import QuotaHints
 from callfs.fs.usage.ledger import ALL_USERS, Ledger, RecountNeeded
 from callfs.fs.usage.open_uploads import OpenUploads
 from callfs.fs.usage.records import NO_FILES, STATE_NAME, STATES, VERSION, UsageState, UserTotals
@@ -24,7 +25,6 @@ from callfs.fs.usage.steps import take_step
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.quotas import NOTHING, USER_PREFIX, Totals
 from callfs.metadata.records import Stored
-from callfs.model import Quota
 from callfs.runtime.deferreds import Mutex
 
 MAX_SECONDS = 2.0
@@ -65,18 +65,14 @@ class UsageReader:
     :param may_write: whether reads may help with a recount.
     :ivar bounds: upper bounds for the accounts that have been read.
     :ivar uploads: the unfinished uploads, for which some totals are corrected.
-    :ivar hints: the accounts of the directories that recently had a quota, by path.
-    :ivar quota_hints: the quotas of those directories and when they were read, by account.
-    :ivar hints_expire_seconds: the time at which to forget all of them.
+    :ivar hints: the directories that recently had a quota.
     """
 
     def __init__(self, may_write: bool = True) -> None:
         self._may_write = may_write
         self.bounds = UsageBounds()
         self.uploads = OpenUploads()
-        self.hints: dict[str, str] = {}
-        self.quota_hints: dict[str, tuple[Quota, float]] = {}
-        self.hints_expire_seconds = 0.0
+        self.hints = QuotaHints()
         self._lock = Mutex()
         self._cached: tuple[bytes, Ledger] | None = None
         """The stored state, and the ledger that continues from it."""
