@@ -193,6 +193,21 @@ class UnfinishedUploads:
             if await endings.is_abandoned(key_id := upload.plan.last_key_id):
                 await self._remove_unless_resumed(upload_id, key_id)
 
+    async def remove_matching(self, matches: Callable[[UploadPlan], bool]) -> None:
+        """
+        Delete the uploads whose plan matches. No permissions are checked.
+
+        :raises callfs.errors.ResourceLocked: one of them is being published.
+        :raises callfs.errors.KeyUnavailable: the plan of an upload cannot be decrypted.
+        """
+        for upload in [each for each in self._open.values() if matches(each.plan)]:
+            await self._terminate(upload)
+        for content in list(self._unreadable.values()):
+            with suppress(ContentLost, msgspec.MsgspecError):
+                await self._load(content)
+            if content.id in self._open and matches(self._open[content.id].plan):
+                await self._terminate(self._open[content.id])
+
     async def _make_room(self, refusal: QuotaExceeded | RateLimited, user: str) -> bool:
         """Delete a user's abandoned uploads that cause a refusal, and return whether there were any."""
         claims = {}
