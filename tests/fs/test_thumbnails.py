@@ -21,6 +21,7 @@ from callfs.fs.thumbnails.cache import FILE_NAME, MAX_MEMORY_BYTES, Cache
 from callfs.fs.thumbnails.service import Thumbnails, order_for
 from callfs.fs.thumbnails.types import Variant
 from callfs.fs.types import OpenFile
+from callfs.metadata.erase_orders import tag_of
 from callfs.model import Principal
 from callfs.runtime.deferreds import shielded
 from callfs.runtime.fair_queue import Queues
@@ -51,6 +52,7 @@ class TestGenerator(EngineCase):
             Queues(self.queue_clock),
             self.filesystem.context.disk_key,
         )
+        self.generator = queue
         self.addCleanup(queue.stop)
         self.thumbnails = Thumbnails(queue, lambda _, handler: lambda request: shielded(handler(request)))
 
@@ -84,6 +86,17 @@ class TestGenerator(EngineCase):
     def release(self):
         gate, self.gate = self.gate, None
         gate.callback(None)
+
+    async def test_a_thumbnail_that_is_erased_during_its_job_is_not_cached(self):
+        erased, other = await self.image("/eve/a"), await self.image("/eve2/a")
+        await self.request(other)
+        self.gate = Deferred()
+        running = self.request(erased)
+        await self.generator.remove_tagged({tag_of("/eve")})
+        self.release()
+        await running
+        await gatherResults([self.request(erased), self.request(other)])
+        assert self.opened == ["/eve2/a", "/eve/a", "/eve/a"]
 
     async def test_order_of_work(self):
         """Identical requests share a job, abandoned jobs are dropped, and large sizes come first."""
@@ -221,6 +234,20 @@ class TestGenerator(EngineCase):
 
 
 class TestCache:
+    def test_erasing_also_removes_the_entries_of_an_earlier_release(self, tmp_path):
+        with closing(Cache(tmp_path, 1 << 20, lambda _: 0)) as cache:
+            cache.put("older", b"older content")
+        with closing(sqlite3.connect(tmp_path / FILE_NAME)) as database:
+            database.execute("DROP TABLE tags")
+        with closing(Cache(tmp_path, 1 << 20, lambda _: 0)) as cache:
+            cache.put("erased", b"erased content", [b"home", b"eve"])
+            cache.put("kept", b"kept", [b"home", b"bob"])
+            cache.remove_tagged([b"eve"])
+            assert cache.get("kept") == b"kept"
+            assert not [each for each in tmp_path.iterdir() if b" content" in each.read_bytes()]
+        Cache(tmp_path, 0, lambda _: 0).remove_tagged([b"bob"])  # a disabled cache can have a file from before
+        assert not list(tmp_path.iterdir())
+
     @pytest.fixture
     def cache(self, tmp_path):
         with closing(Cache(tmp_path, 1 << 20, lambda _: 0)) as cache:

@@ -6,6 +6,9 @@ thread-safe.
 
 While the disks are encrypted, each value is a message that is bound to its name. The database's ``user_version`` is
 the key number, and a database with another number is replaced.
+
+Each entry has *tags*, by which it is found when its file is erased. An entry without any, such as one from an
+earlier release, may belong to any file.
 """
 
 from __future__ import annotations
@@ -15,7 +18,7 @@ import os
 import shutil
 import sqlite3
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import TypeVar
@@ -43,7 +46,12 @@ PRAGMA synchronous = NORMAL;
 PRAGMA secure_delete = ON;
 CREATE TABLE IF NOT EXISTS entries (key TEXT PRIMARY KEY, value BLOB NOT NULL);
 CREATE TABLE IF NOT EXISTS uses (position INTEGER PRIMARY KEY, key TEXT NOT NULL UNIQUE);
+CREATE TABLE IF NOT EXISTS tags (key TEXT NOT NULL, tag BLOB NOT NULL, PRIMARY KEY (key, tag)) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS keys_by_tag ON tags (tag);
+INSERT INTO tags SELECT key, x'' FROM uses WHERE key NOT IN (SELECT key FROM tags);
 """
+_ANY_FILE = b""
+"""The tag of an entry that has no others."""
 _TOUCH = "INSERT OR REPLACE INTO uses (key) VALUES (?)"
 _OLDEST = "SELECT key FROM uses ORDER BY position LIMIT 1"
 _USED_BYTES = """SELECT (page_count - freelist_count) * page_size
@@ -90,7 +98,7 @@ class Cache:
 
         return self._in_transaction(read)
 
-    def put(self, key: str, value: bytes) -> None:
+    def put(self, key: str, value: bytes, tags: Collection[bytes] = ()) -> None:
         """Store a value, unless the disk is short of space."""
 
         def write(connection: sqlite3.Connection) -> None:
@@ -99,14 +107,41 @@ class Cache:
                 stored = value if self._key is None else encrypt(self._key, context_of("thumbnail", key), value)
                 connection.execute("INSERT OR REPLACE INTO entries VALUES (?, ?)", (name, stored))
                 connection.execute(_TOUCH, (name,))
+                rows = [(name, tag) for tag in [self._stored_tag(each) for each in tags] or [_ANY_FILE]]
+                connection.executemany("INSERT OR IGNORE INTO tags VALUES (?, ?)", rows)
             while connection.execute(_USED_BYTES).fetchone()[0] > self._max_bytes:
                 if (oldest := connection.execute(_OLDEST).fetchone()) is None:
                     break
-                connection.execute("DELETE FROM entries WHERE key = ?", oldest)
-                connection.execute("DELETE FROM uses WHERE key = ?", oldest)
+                _delete_entry(connection, oldest[0])
             self._is_failing = False
 
         self._in_transaction(write)
+
+    def remove_tagged(self, tags: Collection[bytes]) -> None:
+        """
+        Delete the entries that have one of some tags or none at all, and leave no copy of them in the files.
+
+        :raises OSError: the database can be neither changed nor deleted.
+        """
+
+        def remove(connection: sqlite3.Connection) -> bool:
+            for tag in (_ANY_FILE, *map(self._stored_tag, tags)):
+                for (name,) in connection.execute("SELECT key FROM tags WHERE tag = ?", (tag,)).fetchall():
+                    _delete_entry(connection, name)
+            connection.commit()
+            is_busy, _, _ = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
+            return not is_busy
+
+        if (self._path is None or self._path.exists()) and self._in_transaction(remove):
+            return
+        with self._lock:  # the cache is disabled, missing or failing
+            self._disconnect()
+            for suffix in ("-wal", "") if self._path else ():
+                Path(f"{self._path}{suffix}").unlink(missing_ok=True)
+
+    def _stored_tag(self, tag: bytes) -> bytes:
+        """Return a tag as it is stored. Short ones save space, and a collision only costs a thumbnail."""
+        return (tag if self._key is None else hmac.digest(self._key.naming_key, b"tag " + tag, "sha256"))[:8]
 
     def discard_outdated(self) -> None:
         """Delete the database if it was written under another key, even if the cache is disabled."""
@@ -190,6 +225,12 @@ class Cache:
         for suffix in ("-wal", "") if self._path else ():
             with suppress(OSError):
                 os.unlink(f"{self._path}{suffix}")
+
+
+def _delete_entry(connection: sqlite3.Connection, name: str) -> None:
+    connection.execute("DELETE FROM entries WHERE key = ?", (name,))
+    connection.execute("DELETE FROM uses WHERE key = ?", (name,))
+    connection.execute("DELETE FROM tags WHERE key = ?", (name,))
 
 
 def _number(key: Key | None) -> int:

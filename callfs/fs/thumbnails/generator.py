@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 
@@ -10,15 +10,17 @@ from twisted.internet.defer import CancelledError, Deferred, DeferredList, Defer
 from twisted.logger import Logger
 from twisted.python.threadpool import ThreadPool
 
+from callfs import paths
 from callfs.backends.interfaces import prepare_read
 from callfs.encryption.keys import Key
-from callfs.errors import CallFSError, ContentLost, ServerBusy
+from callfs.errors import CallFSError, ContentLost, ServerBusy, ServiceUnavailable
 from callfs.fs.thumbnails.cache import Cache
 from callfs.fs.thumbnails.decoder import Decoder
 from callfs.fs.thumbnails.types import LARGE, NoThumbnail, Order, Result, Thumbnail, decode_result, encode
 from callfs.fs.types import OpenFile
+from callfs.metadata.erase_orders import tag_of, tags_along
 from callfs.runtime import requesters
-from callfs.runtime.deferreds import returns_deferred
+from callfs.runtime.deferreds import Mutex, returns_deferred
 from callfs.runtime.fair_queue import FairQueue, Queues, Turn
 from callfs.runtime.requesters import Client, Requester
 from callfs.runtime.threads import JobRunner
@@ -42,6 +44,8 @@ class _Job:
     An order and the requests that wait for it. A job without waiters is dropped unless it has started.
 
     :param waiters: the result of each request, and its wait for a turn. The first turn starts the job for all.
+    :param tags: the tags of the result in the cache, once the file is open.
+    :param erased: the tags that were erased during the job. A result with one of them is not cached.
     """
 
     order: Order
@@ -49,6 +53,13 @@ class _Job:
     turn: Turn | None = None
     task: Deferred[None] | None = None
     has_decoder: bool = False
+    tags: Sequence[bytes] = ()
+    erased: list[Collection[bytes]] = field(default_factory=list)
+
+    @property
+    def is_erased(self) -> bool:
+        """Whether the file may have been erased during the job."""
+        return any(not self.tags or any(tag in tags for tag in self.tags) for tags in self.erased)
 
 
 @dataclass(frozen=True)
@@ -108,6 +119,7 @@ class Generator:
 
         self._queue = FairQueue(queues, "thumbnails", "decoder for thumbnails", capacity, ceiling, MAX_QUEUED)
         self._jobs: dict[str, _Job] = {}
+        self._changing = Mutex()  # a removal must not overtake a result that is on its way into the cache
 
     @returns_deferred
     async def get(self, order: Order) -> bytes:
@@ -127,6 +139,26 @@ class Generator:
             if waiter in job.waiters:
                 job.waiters[waiter] = queuing
         return await waiter
+
+    async def remove_tagged(self, tags: Collection[bytes]) -> None:
+        """
+        Delete the thumbnails of erased files, including those that are being generated.
+
+        :param tags: see :mod:`callfs.metadata.erase_orders`.
+        :raises callfs.errors.CallFSError: the thumbnails may still exist.
+        """
+        if self._pool.joined:
+            raise ServiceUnavailable("the node is stopping")
+        if not self._pool.started:
+            self._pool.start()
+        for job in self._jobs.values():
+            job.erased.append(tags)
+        async with self._changing:
+            self._cache.encryption_key = await self._disk_key()
+            try:
+                await self._threads.run(self._cache.remove_tagged, tags)
+            except OSError as error:
+                raise ServiceUnavailable(f"the thumbnail cache can't be changed: {error.strerror}") from error
 
     @returns_deferred
     async def stop(self) -> None:
@@ -189,7 +221,9 @@ class Generator:
                 result = NoThumbnail(result.kind, result.reason, self._clock.seconds() + FAILURE_SECONDS)
             encoded = encode(result)
             if isinstance(result, Thumbnail) or result.kind == "unsupported":
-                await self._use_cache(self._cache.put, job.order.key, encoded)
+                async with self._changing:
+                    if not job.is_erased:
+                        await self._use_cache(self._cache.put, job.order.key, encoded, job.tags)
             del self._jobs[job.order.key]
             while job.waiters:
                 del job.waiters[waiter := next(iter(job.waiters))]
@@ -214,6 +248,8 @@ class Generator:
             try:
                 opened = await self._open_file(job.order.inode_id)
                 cleanup.callback(opened.reader.close)
+                if paths.is_reachable(opened.inode.path):
+                    job.tags = [tag_of(opened.inode.id), *tags_along(opened.inode.path)]
                 if opened.inode.content_id != job.order.content_id:
                     return NoThumbnail("unavailable", "the file has just been replaced; retry")
                 await prepare_read(opened.reader, 0, opened.inode.size)

@@ -1,0 +1,56 @@
+"""
+Erase orders: the records that tell one node to delete its own uploads and thumbnails of an erased path.
+
+A node deletes each order that it has carried out. Orders hold only digests, because an erased name may be
+confidential. Exports omit them, like all records below ``job/``.
+
+Each order has a *serial*, which exceeds that of all earlier ones. An upload notes the latest serial when it begins,
+and only an order with a greater one deletes it. An order that arrives late, or that a restored database brings
+back, therefore spares newer uploads whatever the clocks say.
+"""
+
+from __future__ import annotations
+
+import hashlib
+
+import msgspec
+
+from callfs import paths
+from callfs.metadata.records import RecordKind
+from callfs.metadata.single_record import SingleRecord
+
+TAG_BYTES = 16
+
+
+class EraseOrder(msgspec.Struct, frozen=True):
+    """
+    One node's share of an erase operation.
+
+    :param tags: the :func:`tag_of` of the erased path, or of the IDs of erased files.
+    :param user: the only user whose uploads may be deleted, or ``None`` for all users.
+    """
+
+    serial: int
+    tags: frozenset[bytes]
+    user: str | None
+
+
+ERASE_ORDERS = RecordKind("job/erase", EraseOrder)
+"""The orders, named by :func:`node_prefix` and a digest of their content."""
+ERASE_SERIAL = SingleRecord(RecordKind("job", int), "erase-serial", 0)
+"""The latest serial. It is at least a timestamp, so that it also grows across an export, which omits it."""
+
+
+def node_prefix(instance_id: str) -> str:
+    """Return the prefix of the names of a node's orders."""
+    return instance_id.encode().hex() + "/"
+
+
+def tag_of(path_or_id: str) -> bytes:
+    """Return the digest that stands for a path or an inode ID."""
+    return hashlib.sha256(path_or_id.encode()).digest()[:TAG_BYTES]
+
+
+def tags_along(path: str) -> list[bytes]:
+    """Return the tags of a path and of its ancestors, except the root, which cannot be erased."""
+    return [tag_of(each) for each in (*paths.ancestors(path), path) if each != paths.ROOT]
