@@ -36,6 +36,8 @@ class UploadPlan(WriteSpec, frozen=True, kw_only=True, omit_defaults=True):
     :param found: the entity tag at the path before the first attempt to publish, empty if there was no file, or
         ``None`` before that attempt.
     :param continued_by: the key that last took the upload over, or an empty string for one in the configuration.
+    :param part_of: for the chunks of a link, the path of their file.
+    :param erase_serial: the latest serial when the upload began; see :mod:`callfs.metadata.erase_orders`.
     """
 
     user: str
@@ -50,6 +52,13 @@ class UploadPlan(WriteSpec, frozen=True, kw_only=True, omit_defaults=True):
     concat: str = ""
     found: str | None = None
     continued_by: str | None = None
+    part_of: str = ""
+    erase_serial: int = 0
+
+    @property
+    def target(self) -> str:
+        """The path of the file, or the root for a part whose file is not known yet."""
+        return self.path or self.part_of or ROOT
 
     @property
     def last_key_id(self) -> str | None:

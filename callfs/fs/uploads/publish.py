@@ -18,9 +18,11 @@ from callfs.fs.write.pipeline import Write
 from callfs.fs.write.publisher import Publisher
 from callfs.fs.write.spec import ExpectedDigest, Source, WriteSpec
 from callfs.metadata.commands import Written
+from callfs.metadata.erase_orders import ERASE_SERIAL
 from callfs.model import BlobRef, Level, LocalPlacement, Principal
 from callfs.runtime.deferreds import with_timeout
 from callfs.storage.content.copy_blob import NewContent, begin_blob, iter_chunks
+from callfs.storage.placement.rules import LOCAL_BACKEND
 
 
 async def account_of(context: FileContext, principal: Principal) -> str | None:
@@ -42,6 +44,8 @@ async def admit_upload(context: FileContext, principal: Principal, plan: UploadP
         plan = replace(plan, sub=principal.token.sub)
     if plan.is_through_link and context.users.configured(principal.user) is None:
         plan = replace(plan, account=await context.users.account_id(principal.user))
+    if LOCAL_BACKEND in context.backends:  # shared uploads are aborted without an order
+        plan = replace(plan, erase_serial=await ERASE_SERIAL.read(context.metadata))
     if plan.is_part:
         return plan
     publisher = Publisher(context, principal, plan.path, replace(plan, size=None if plan.deferred else plan.length))

@@ -190,7 +190,7 @@ class LinkChunkResource:
             plan = UploadPlan(
                 user=found.creator.user, length=length, path="", content_id="", sub=mark, said=mark, concat=PARTIAL
             )
-            return await self._local.begin(found.creator, plan)
+            return await self._local.begin(found.creator, replace(plan, part_of=path))
 
     async def _finish(
         self, as_creator: Request, upload: str, single: SingleWrite, publish: Callable[[], Awaitable[LinkUpload]]
