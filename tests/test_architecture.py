@@ -123,6 +123,7 @@ KNOW_THE_UPGRADE_LEVEL = {
         "fs.accounts.keys",
         "fs.accounts.second_factors",
         "fs.deliveries",
+        "fs.erase.survey",
         "fs.handles.unfinished",
         "fs.history.withdrawing",
         "fs.imports.service",

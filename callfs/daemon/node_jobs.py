@@ -12,6 +12,7 @@ from callfs.daemon.health import NodeReports
 from callfs.jobs.clock import ClockWatch
 from callfs.jobs.departures import Departures
 from callfs.jobs.epoch_start import EpochStart
+from callfs.jobs.erase.operation import Eraser
 from callfs.jobs.health.inspector import Inspector
 from callfs.jobs.maintenance.janitor import Janitor
 from callfs.jobs.maintenance_lease import MaintenanceLease
@@ -54,6 +55,7 @@ class Jobs:
     notifier: Notifier
     dispatcher: Dispatcher
     early_purge: EarlyPurge
+    eraser: Eraser
     corruption_alarm: CorruptionAlarm
 
 

@@ -91,6 +91,7 @@ def test_levels(connect, alice, carol, shared, caller, level):
             answer = operation(client, top, top)
             assert (state(carol, top) != before) == (level >= needed), (group, number, answer, answer.body)
     assert succeeded(DESTROY["permanent DELETE"](client, f"{top}/file", "")) == (level >= MANAGE)
+    assert succeeded(DESTROY["erase"](client, top, "")) == (level >= MANAGE)
 
 
 def test_a_private_item_stays_private(connect, alice, shared):

@@ -254,7 +254,10 @@ ADMINISTER = {
     "preview a policy": http("PATCH", "/v1/policy{path}?dry_run=true", {"storage": {"survive": 0}}),
     "recall": http("POST", "/v1/recall{path}", {"dry_run": True}),
 }
-DESTROY = {"permanent DELETE": http("DELETE", FILES + "?recursive=true&permanent=true")}
+DESTROY = {
+    "permanent DELETE": http("DELETE", FILES + "?recursive=true&permanent=true"),
+    "erase": http("POST", "/v1/erase{path}"),
+}
 HISTORY = "/v1/history{path}"
 LIST_HISTORY = {
     "history": http("GET", HISTORY + "?recursive=true"),

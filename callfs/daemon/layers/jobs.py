@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from callfs.backends.peer.forwarding import PeerRequestForwarder
 from callfs.config.schema import Config
 from callfs.daemon.bucket_checks import BucketChecks, NodeBucketReports
 from callfs.daemon.health import NodeReports
@@ -28,6 +29,8 @@ from callfs.jobs.charges import ChargeJob
 from callfs.jobs.clock import ClockWatch
 from callfs.jobs.departures import Departures
 from callfs.jobs.epoch_start import EpochStart
+from callfs.jobs.erase.operation import Eraser
+from callfs.jobs.erase.orders import EraseOrders
 from callfs.jobs.feed_trimming import MAX_BYTES, MAX_ENTRIES, MAX_REDIS_BYTES, MAX_REDIS_ENTRIES, FeedTrimmer
 from callfs.jobs.health.bucket_hold import BucketHolds, HoldPublisher
 from callfs.jobs.health.inspector import Inspector, StatusWatch
@@ -130,6 +133,7 @@ def build_jobs(
 
     trimmer, dispatcher = _add_feed_jobs(jobs, config, storage, files)
     early_purge = _add_cleanup_jobs(jobs, config, runtime, adapters, storage, files, trimmer)
+    eraser = _add_erase_jobs(jobs, config, adapters, storage, files, bucket_holds)
     return Jobs(
         jobs=jobs,
         clock_watch=clock_watch,
@@ -149,6 +153,7 @@ def build_jobs(
         notifier=notifier,
         dispatcher=dispatcher,
         early_purge=early_purge,
+        eraser=eraser,
         corruption_alarm=CorruptionAlarm(storage),
     )
 
@@ -257,6 +262,22 @@ def _add_feed_jobs(
     jobs.add("the webhook dispatcher", dispatcher, stops_first=True)  # so that another node takes over at once
     jobs.add("the usage job", UsageJob(instance_id, store, storage.now, clock, metrics, recent, lease))
     return trimmer, dispatcher
+
+
+def _add_erase_jobs(
+    jobs: BackgroundJobs,
+    config: Config,
+    adapters: Adapters,
+    storage: StorageContext,
+    files: Files,
+    holds: BucketHolds,
+) -> Eraser:
+    orders = EraseOrders(storage, files.filesystem.uploads, caches=[files.thumbnail_generator.remove_tagged])
+    jobs.add("the erase orders", orders)
+    forwarder = PeerRequestForwarder(adapters.peer_clients.peers, config.server.file_op_timeout)
+    eraser = Eraser(files.filesystem.context, orders, forwarder, holds.held_from)
+    jobs.add("the erase operations", eraser, stops_first=True)
+    return eraser
 
 
 def _add_cleanup_jobs(

@@ -26,6 +26,7 @@ from callfs.web.internal.blobs import InternalBlobResource
 from callfs.web.internal.bucket import BucketReportResource
 from callfs.web.internal.cluster import ClusterResource
 from callfs.web.internal.encryption import EncryptionResource
+from callfs.web.internal.erase import EraseOrderResource
 from callfs.web.internal.health import SelfReportResource
 from callfs.web.internal.imports import ImportResource
 from callfs.web.internal.inline import InlineContentResource
@@ -43,6 +44,7 @@ from callfs.web.rest.accounts.groups import GroupResource
 from callfs.web.rest.accounts.keys import KeyResource
 from callfs.web.rest.accounts.users import UserResource
 from callfs.web.rest.changes import ChangeResource
+from callfs.web.rest.erase import EraseResource
 from callfs.web.rest.files.copies import CopyResource
 from callfs.web.rest.files.directories import DirectoryResource
 from callfs.web.rest.files.readers import ReaderResource
@@ -131,6 +133,7 @@ def client_resources(
         WebhookResource(filesystem),
         SyncResource(filesystem),
         HistoryResource(filesystem, instance_id),
+        EraseResource(jobs.eraser.erase),
         PolicyResource(filesystem),
         RecallResource(partial(recall_batch, filesystem.context, jobs.bucket_reports)),
         GrantResource(filesystem),
@@ -177,6 +180,7 @@ def peer_resources(
         EncryptionResource(filesystem, files.encryption),
         SelfReportResource(jobs.reports, jobs.notifier),
         BucketReportResource(jobs.bucket_reports),
+        EraseOrderResource(jobs.eraser, runtime.instance_id),
         InlineContentResource(adapters.store, runtime.instance_id),
         RedundancyResource(storage, jobs.monitor, jobs.reconciler, jobs.scrubber),
         ClusterResource(raft, tick_seconds, adapters.keyring),

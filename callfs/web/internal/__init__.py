@@ -3,6 +3,7 @@ Routes under ``/v1/internal``, which peers and node commands call with the inter
 
 - ``blobs``: raw blob access for peers
 - ``bucket``: this node's use of the bucket
+- ``erase``: this node's part of erasing a path
 - ``health``: this node's checks of itself
 - ``inline``: inline content, for repairs
 - ``nodes``: node and replica administration

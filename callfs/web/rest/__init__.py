@@ -6,6 +6,7 @@ The REST API, with one resource class for each group of routes. Each module also
 - ``changes``, ``webhooks``: ``/v1/changes`` and ``/v1/webhooks``
 - ``webhook_messages``: the messages of webhooks, for the OpenAPI description
 - ``history``: ``/v1/history`` and ``/v1/rollback``
+- ``erase``: ``/v1/erase``
 - ``policy``: ``/v1/policy`` and ``/v1/policies``
 - ``recall``: ``/v1/recall``
 - ``grants``: ``/v1/grants`` and ``/v1/shared``

@@ -1,0 +1,147 @@
+"""
+Destroys what the metadata store has at and below an erased path.
+
+Each step is an ordinary command that checks permissions and retention again. The order keeps the rest findable
+after an interruption: the history below a directory is found through that directory, which therefore goes last.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from typing import TypeVar
+
+import msgspec
+from twisted.internet.task import deferLater
+
+from callfs import paths
+from callfs.errors import Conflict, FileNotFound, NotFound
+from callfs.fs import namespace
+from callfs.fs.context import FileContext
+from callfs.fs.erase.survey import Survey, traces_within, unused_arrivals
+from callfs.fs.open_multipart import UnfinishedMultipart
+from callfs.fs.uploads.plan import UploadPlan
+from callfs.metadata.buckets.multipart import is_resumable, key_of, state_of
+from callfs.metadata.buckets.versions import DeleteObject
+from callfs.metadata.commands import Command, Purge, PurgeReason, TakeApart, WriteRecords
+from callfs.metadata.history.items import UPLOADS, retained_of, upload_name
+from callfs.metadata.history.lineage import ARRIVALS
+from callfs.metadata.history.traces import trace_keys
+from callfs.metadata.records import DropRecords, key_range, truncated
+from callfs.model import NO_PRECONDITIONS, ROOT_INODE_ID, Inode, Principal
+
+R = TypeVar("R")
+
+_BATCH_SIZE = 20
+"""This keeps each command as short as a few writes."""
+
+
+async def abort_uploads(context: FileContext, path: str, user: str | None) -> None:
+    """
+    Abort the S3 multipart uploads and the shared uploads for the files at and below a path.
+
+    :param user: the only user whose uploads are aborted, or ``None`` for all users.
+    """
+    # The parts of a concatenation and the chunks of a link are indexed without a path.
+    prefixes = [upload_name(ROOT_INODE_ID, ""), *_upload_prefixes(ROOT_INODE_ID, path[1:])]
+    bucket = await context.metadata.get("/" + path.split("/")[1])
+    if bucket is not None:
+        prefixes += [f"{bucket.id}/"] if bucket.path == path else _upload_prefixes(bucket.id, key_of(path))
+    for prefix in prefixes:
+        async for record in UPLOADS.read_all(context.metadata, prefix):
+            if user in (None, record.value.owner) and paths.is_within(_target(record.value, bucket), path):
+                with suppress(NotFound):  # it has just ended
+                    await UnfinishedMultipart(context).abort(paths.name(record.value.path))
+
+
+def _upload_prefixes(bucket_id: str, key: str) -> list[str]:
+    return [upload_name(bucket_id, key), f"{bucket_id}/{truncated(key + '/')}"]
+
+
+def _target(upload: Inode, bucket: Inode | None) -> str:
+    """Return the path for which an upload is meant. Its bucket may have been renamed since it began."""
+    if is_resumable(upload):
+        return msgspec.json.decode(state_of(upload).plan or "", type=UploadPlan).target
+    assert bucket is not None
+    return paths.join(bucket.path, key_of(retained_of(upload).path))
+
+
+async def delete_versions(context: FileContext, principal: Principal, found: Survey) -> None:
+    """Delete the S3 versions and delete markers. The versions then are items of the history."""
+
+    def command(path: str, version_id: str, at: int) -> DeleteObject:
+        return DeleteObject(
+            at=at,
+            principal=principal,
+            path=path,
+            parent_ids=context.parent_ids(path),
+            garbage_not_before_at=context.garbage_not_before(at),
+            version_id=version_id,
+        )
+
+    for path, version_id in found.versions:
+        await namespace.apply_locked(context, path, partial(command, path, version_id))
+
+
+async def destroy(context: FileContext, principal: Principal, path: str, found: Survey) -> int:
+    """Destroy the history and the live entries of a survey, and return the number of purged items."""
+    purged = await _purge(context, principal, found.items)
+    context.failpoint("erase_history_purged")
+    # A purge leaves a trace in the item's directory, and the trace's key names that directory.
+    await _drop_traces(context, principal, path)
+    purged += await _purge(context, principal, found.own_items)
+    if found.live is not None:
+        # A bucket with S3 versions refuses to remove a whole tree.
+        for each in found.directories if found.is_versioned else [path]:
+            with suppress(FileNotFound):  # another request was faster
+                await namespace.remove(context, principal, each, True, False, NO_PRECONDITIONS, permanent=True)
+    context.failpoint("erase_removed")
+    await _drop_traces(context, principal, path)
+    for arrival in await unused_arrivals(context.metadata, path):  # its key names a directory too
+        with suppress(Conflict):  # it has just been written again, or the janitor has deleted it
+            await context.metadata.apply(
+                WriteRecords(at=context.now(), lock=ARRIVALS.prefix, writes=(arrival.delete(),))
+            )
+    return purged
+
+
+async def _purge(context: FileContext, principal: Principal, hidden_paths: Sequence[str]) -> int:
+    purged = 0
+    for start in range(0, len(hidden_paths), _BATCH_SIZE):
+        at = context.now()
+        command = Purge(
+            at=at,
+            paths=tuple(hidden_paths[start : start + _BATCH_SIZE]),
+            garbage_not_before_at=context.garbage_not_before(at),
+            reason=PurgeReason.REQUESTED,
+            principal=principal,
+        )
+        purged += len((await _apply_and_pause(context, command)).paths)
+    return purged
+
+
+async def _drop_traces(context: FileContext, principal: Principal, path: str) -> None:
+    traces = await traces_within(context.metadata, principal, path)
+    for start in range(0, len(traces), _BATCH_SIZE):
+        keys = [key for trace in traces[start : start + _BATCH_SIZE] for key in trace_keys(trace)]
+        writes = tuple(DropRecords(*key_range(key)) for key in keys)
+        await _apply_and_pause(context, WriteRecords(at=context.now(), lock="traces", writes=writes))
+
+
+async def take_apart_removed_trees(context: FileContext) -> None:
+    """Do the janitor's work on all removed trees, which deletes their links and queues their blobs as garbage."""
+    count = _BATCH_SIZE
+    while count == _BATCH_SIZE:
+        at = context.now()
+        command = TakeApart(at=at, garbage_not_before_at=context.garbage_not_before(at), limit=_BATCH_SIZE)
+        count = (await _apply_and_pause(context, command)).count
+
+
+async def _apply_and_pause(context: FileContext, command: Command[R]) -> R:
+    """Apply a command, and then leave the store to other requests for as long as that took."""
+    began_seconds = context.clock.seconds()
+    result = await context.metadata.apply(command)
+    if busy_seconds := context.clock.seconds() - began_seconds:
+        await deferLater(context.clock, busy_seconds)
+    return result

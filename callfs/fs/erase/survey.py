@@ -1,0 +1,247 @@
+"""Finds what erasing a path destroys, and refuses the operation unless all of that may be destroyed."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import aclosing
+from dataclasses import dataclass, field
+
+from msgspec.structs import replace
+
+from callfs import paths
+from callfs.errors import BadRequest, Conflict, PermissionDenied
+from callfs.fs import write_locks
+from callfs.fs.context import FileContext
+from callfs.fs.history_items import FoundItem, ItemReader
+from callfs.metadata.buckets.versioning import (
+    VERSIONS,
+    Version,
+    access_as_live,
+    lock_in,
+    version_id_of,
+    versioning_of,
+)
+from callfs.metadata.decisions.tree.write_locks import locked_error
+from callfs.metadata.features import Feature, require
+from callfs.metadata.history.access import access_to_item
+from callfs.metadata.history.items import Kind, index_name, retained_of
+from callfs.metadata.history.lineage import ARRIVALS, known_paths
+from callfs.metadata.history.policy import firm_keep
+from callfs.metadata.history.traces import Trace
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.records import Stored, truncated
+from callfs.model import DIRECTORY_MODE, ROOT_INODE, ROOT_USER, Inode, Level, Principal
+from callfs.permissions import Access
+
+_EVERYTHING = Principal(ROOT_USER, is_admin=True)
+_BEFORE_ANY_EXPIRY = -1
+"""The time at which the history is read, so that it includes the expired items that are not purged yet."""
+_PAGE_SIZE = 1000
+
+
+@dataclass
+class Survey:
+    """
+    The entries at and below a path, as far as the commands that destroy them need to name them.
+
+    :param upload_user: the only user whose uploads the principal may delete, or ``None`` for all users.
+    :param live: the inode at the path, if there is one.
+    :param files: the number of live files.
+    :param versions: the paths and IDs of the S3 versions and delete markers, each path's oldest first.
+    :param directories: the live directories in a bucket with S3 versions, children first.
+    :param items: the hidden paths of the history's items below the path, in an order in which they can be purged.
+    :param own_items: those of the items at the path itself.
+    :param file_ids: the IDs of all those files, including the IDs that earlier versions had.
+    :param has_hidden: whether there is further history that the principal cannot see.
+    """
+
+    upload_user: str | None
+    live: Inode | None = None
+    is_versioned: bool = False
+    files: int = 0
+    versions: list[tuple[str, str]] = field(default_factory=list)
+    directories: list[str] = field(default_factory=list)
+    items: list[str] = field(default_factory=list)
+    own_items: list[str] = field(default_factory=list)
+    file_ids: set[str] = field(default_factory=set)
+    has_hidden: bool = False
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether the path has no entries, versions or items."""
+        return self.live is None and not (self.versions or self.items or self.own_items)
+
+
+async def _check_may_erase(context: FileContext, principal: Principal, path: str) -> Access:
+    """
+    Check that a principal may delete a path permanently, or could if it were their own directory.
+
+    :return: the access to that entry.
+    """
+    require(context.metadata, Feature.FORMAT_7, "erasing a path")
+    if path == paths.ROOT:
+        raise BadRequest("the root can't be erased")
+    access, foreign = Access.along(principal, await context.metadata.get_chain(path)), 0
+    if access.inode.path == path:
+        foreign = await _foreign_entries(context.metadata, access.inode)
+    else:
+        own = replace(ROOT_INODE, id="", path=path, mode=DIRECTORY_MODE, owner=principal.user)
+        access = Access.along(principal, (*access.chain, own))
+    if access.inode.path != path or not access.may_delete() or not access.may_destroy(foreign):
+        raise access.refusal(Level.MANAGE, path, f"erasing {path} needs manage")
+    return access
+
+
+async def survey(context: FileContext, principal: Principal, path: str) -> Survey:
+    """
+    Find the entries at and below a path.
+
+    :raises callfs.errors.ServiceUnavailable: a rolling upgrade is in progress.
+    :raises callfs.errors.Conflict: firm retention, an object lock or a legal hold protects one of them.
+    :raises callfs.errors.PermissionDenied: the principal may not destroy one of them.
+    :raises callfs.errors.ResourceLocked: a WebDAV client has locked one of them.
+    """
+    access = await _check_may_erase(context, principal, path)
+    found = Survey(upload_user=None if access.may_destroy(foreign_entries=1) else principal.user)
+    chain = await context.metadata.get_chain(path)
+    found.is_versioned = versioning_of(chain) is not None
+    if found.is_versioned:
+        await _add_versions(context, principal, path, found)
+    if chain[-1].path == path:
+        if firm_keep(chain, context.earliest()):
+            raise Conflict(f"{chain[1].path} has firm retention, so {path} can't be erased")
+        for lock in await write_locks.locks_at(context, path, True):
+            raise locked_error(lock, path, context.now())
+        await _add_live(context, chain[-1], found)
+    await _add_history(context, principal, path, found)
+    async for _, entry in _traces(context.metadata, path):
+        await _admit(context.metadata, principal, path, entry, found)
+    # A refusal must not tell a stranger that a guessed name is in another user's trash.
+    if found.has_hidden and (found.upload_user is None or not found.is_empty):
+        raise _not_managed(path)
+    return found
+
+
+async def traces_within(metadata: IMetadataStore, principal: Principal, path: str) -> list[Trace]:
+    """Return the traces that belong at or below a path, and that a principal can see."""
+    return [
+        trace
+        async for trace, entry in _traces(metadata, path)
+        if access_to_item(principal, entry.place) is not None
+    ]
+
+
+async def unused_arrivals(metadata: IMetadataStore, path: str) -> list[Stored[tuple[str, int]]]:
+    """Return the arrivals in an erased directory, unless they may lead to the history of an entry that has left."""
+    prefix = paths.subtree_start(path)
+    if not (arrivals := [each async for each in ARRIVALS.read_all(metadata, prefix)]):
+        return []
+    reader = ItemReader(metadata, _EVERYTHING, _BEFORE_ANY_EXPIRY)
+    async with aclosing(reader.indexed_below(path)) as tops:
+        async for _, top in tops:
+            if (item := await reader.locate(top)) is not None:
+                former_paths = known_paths(item.place.file or item.place.slot, item.place.path)
+                if any(each.startswith(prefix) for each in former_paths):
+                    return []
+    return arrivals
+
+
+async def _traces(metadata: IMetadataStore, path: str) -> AsyncIterator[tuple[Trace, FoundItem]]:
+    async with aclosing(ItemReader(metadata, _EVERYTHING, _BEFORE_ANY_EXPIRY).traces(path, True)) as traces:
+        async for _, each in traces:
+            if each is not None and paths.is_within(each[1].place.path, path):
+                yield each
+
+
+async def _add_versions(context: FileContext, principal: Principal, path: str, found: Survey) -> None:
+    """Add the noncurrent versions and the delete markers. Deleting the oldest first promotes none of them."""
+    metadata, versions = context.metadata, dict[str, Version]()
+    for prefix in (index_name(path), truncated(paths.subtree_start(path))):
+        versions |= {each.name: each.value async for each in VERSIONS.read_all(metadata, prefix)}
+    for version in reversed(versions.values()):
+        if not paths.is_within(version.path, path):
+            continue
+        access = access_as_live(principal, await metadata.get_chain(version.path), version.as_inode())
+        if access is None:
+            found.has_hidden = True
+            continue
+        if not access.may_destroy(0):
+            raise _not_managed(path)
+        # The record lacks the locks that were set after the version became noncurrent.
+        if version.file is not None and (file := await metadata.get(version.item_path)) is not None:
+            _check_no_object_lock(file, path, context.earliest())
+            found.file_ids.add(retained_of(file).file_id)
+        found.versions.append((version.path, version.id))
+
+
+async def _add_live(context: FileContext, top: Inode, found: Survey) -> None:
+    found.live = top
+    async for inode in _tree(context.metadata, top):
+        if not inode.is_directory:
+            found.files += 1
+            found.file_ids.add(inode.id)
+        if found.is_versioned and inode.is_directory:
+            found.directories.append(inode.path)
+        elif found.is_versioned:
+            _check_no_object_lock(inode, top.path, context.earliest())
+            found.versions.append((inode.path, version_id_of(inode)))
+    found.directories.reverse()
+
+
+async def _add_history(context: FileContext, principal: Principal, path: str, found: Survey) -> None:
+    """Add the items that belong there now. The versions of a file that was moved away have followed it."""
+    metadata, items = context.metadata, dict[str, FoundItem]()
+    async with aclosing(ItemReader(metadata, _EVERYTHING, _BEFORE_ANY_EXPIRY).scan(path, True)) as scan:
+        async for _, item in scan:
+            if item is not None and paths.is_within(item.place.path, path):
+                items[item.hidden_path] = item
+    # A version is found through its file, and a deleted entry through the directories that were deleted later.
+    for item in sorted(items.values(), key=lambda each: (each.retained.kind is not Kind.OVERWRITTEN, each.version)):
+        if not await _admit(metadata, principal, path, item, found):
+            continue
+        if item.is_firm and item.retained.expires_at > context.earliest():
+            raise Conflict(f"{path} has history under firm retention, so it can't be erased until that expires")
+        (found.own_items if item.place.path == path else found.items).append(item.hidden_path)
+        found.file_ids.add(item.retained.file_id if item.is_top else item.inode.id)
+        found.file_ids |= {each.id async for each in _tree(metadata, item.inode) if not each.is_directory}
+
+
+async def _admit(metadata: IMetadataStore, principal: Principal, path: str, item: FoundItem, found: Survey) -> bool:
+    """Return whether a principal can see an item, and refuse one that they can see but not purge."""
+    if (access := access_to_item(principal, item.place)) is None:
+        found.has_hidden = True
+        return False
+    if not access.may_destroy(await _foreign_entries(metadata, item.inode)):
+        raise _not_managed(path)
+    return True
+
+
+def _not_managed(path: str) -> PermissionDenied:
+    return PermissionDenied(f"{path} has history that you may not delete; ask an administrator to erase it")
+
+
+def _check_no_object_lock(file: Inode, path: str, now: int) -> None:
+    lock = lock_in(file.headers)
+    if lock.legal_hold:
+        raise Conflict(f"an object in {path} has a legal hold, so the path can't be erased until that is released")
+    if lock.period is not None and lock.period.until > now:
+        raise Conflict(f"an object in {path} is under object lock, so the path can't be erased until that ends")
+
+
+async def _foreign_entries(metadata: IMetadataStore, inode: Inode) -> int:
+    """Return 1 if an inode has a descendant with another owner, and otherwise 0."""
+    return len(await metadata.with_foreign_entries([inode.id])) if inode.is_directory else 0
+
+
+async def _tree(metadata: IMetadataStore, top: Inode) -> AsyncIterator[Inode]:
+    """Yield an inode and its descendants at any depth, parents first."""
+    yield top
+    pending = [top] if top.is_directory else []
+    while pending:
+        directory, after = pending.pop(), ""
+        while page := await metadata.walk_below(directory.id, after, _PAGE_SIZE):
+            for each in page:
+                yield (inode := replace(each, path=directory.path + each.path.removeprefix(paths.ELLIPSIS)))
+                if each.is_directory and paths.is_too_long(each.path):
+                    pending.append(inode)
+            after = page[-1].path

@@ -1,0 +1,136 @@
+"""Erasing a path: the orders for the nodes, the pending work, and the cost."""
+
+from unittest.mock import Mock
+
+from twisted.internet.defer import fail, succeed
+
+from callfs.errors import PeerUnavailable, ServiceUnavailable
+from callfs.fs.policies import PolicyChange
+from callfs.fs.uploads.plan import UploadPlan
+from callfs.jobs.backup_lease import renew_lease
+from callfs.jobs.erase.operation import RESPONSE_SECONDS, Eraser, Obstacle
+from callfs.jobs.erase.orders import INTERVAL_SECONDS, EraseOrders, issue_orders
+from callfs.metadata.commands import ForgetInstance, RegisterInstance, WriteRecords
+from callfs.metadata.erase_orders import ERASE_ORDERS, tag_of
+from callfs.metadata.features import Feature
+from callfs.metadata.history.policy import HistoryPolicy
+from callfs.metadata.records import EXPORTED_RANGES, SetRecord
+from callfs.telemetry.metrics import Metrics
+from tests.backends.support import make_local
+from tests.support.engine import ADMIN, ALICE, EngineCase, outcome, started
+
+
+class TestErase(EngineCase):
+    async def make_backend(self):
+        (root := self.folder / "root").mkdir()
+        self.local = make_local(self, root, self.now)
+        return self.local
+
+    async def setUp(self):
+        await super().setUp()
+        self.filesystem = self.make_filesystem(upload_store=self.local.partial_uploads, metrics=Metrics())
+        self.context, self.uploads = self.filesystem.context, self.filesystem.uploads
+        self.clock.watch(self.local.partial_uploads)
+        self.orders = EraseOrders(self.context, self.uploads, caches=[])
+        forwarder = Mock(forward=lambda *_: fail(PeerUnavailable("it is down")))
+        self.eraser = Eraser(self.context, self.orders, forwarder, lambda _: succeed(float("inf")))
+        for service in (self.orders, self.eraser):
+            service.startService()
+            self.addCleanup(service.stopService)
+
+    async def finished(self, work):
+        results = []
+        started(outcome(work)).addCallback(results.append)
+        while not results:
+            await self.advance(0.1)
+        return results[0]
+
+    async def erase(self, path="/eve"):
+        return await self.finished(self.eraser.erase(ADMIN, path))
+
+    async def begin_upload(self, path):
+        return (await self.uploads.create(ALICE, UploadPlan(user="alice", length=9, path=path, content_id="c"))).id
+
+    async def test_an_order_spares_later_uploads_whatever_the_clock_says(self):
+        """The order is carried out late, and then again, as after a restore of the database."""
+        await self.orders.job.run()
+        await self.begin_upload("/eve/earlier")
+        self.clock.rightNow -= 3600
+        await issue_orders(self.context, [tag_of("/eve")], None)
+        [order] = await ERASE_ORDERS.read_page(self.store)
+        self.clock.rightNow -= 3600
+        later = await self.begin_upload("/eve/later")
+        for _ in range(2):
+            await self.orders.job.run()
+            assert (self.uploads.ids, await ERASE_ORDERS.read_page(self.store)) == ([later], [])
+            await self.store.apply(
+                WriteRecords(at=0, lock="test", writes=(SetRecord(order.key, None, order.data),))
+            )
+        assert not any(start <= order.key < end for start, end in EXPORTED_RANGES)
+
+    async def test_the_orders_of_an_absent_node_do_not_pile_up(self):
+        await self.store.apply(
+            RegisterInstance(at=self.now(), instance_id="absent", root_id=None, api_endpoint="x")
+        )
+        for _ in range(2):
+            assert [each.node for each in (await self.erase()).pending] == ["absent"]
+        [order] = await ERASE_ORDERS.read_page(self.store)
+        assert b"/eve" not in order.data
+        await self.store.apply(ForgetInstance(at=self.now(), instance_id="absent"))
+        await self.advance(INTERVAL_SECONDS)
+        assert await ERASE_ORDERS.read_page(self.store) == []
+
+    async def test_blobs_that_wait_are_pending_also_for_a_repeat(self):
+        await self.put("/eve/file")
+        await renew_lease(self.store, "backup", self.now())
+        for _ in range(2):
+            assert [each.obstacle for each in (await self.erase()).pending] == [Obstacle.BACKUP, Obstacle.DELAY]
+
+    async def test_a_long_operation_is_reported_and_joined(self):
+        await self.put("/eve/file")
+        self.store.steps.hold("Remove")
+        arrival, first = self.store.steps.arrival("Remove"), started(self.eraser.erase(ADMIN, "/eve"))
+        while not arrival.called:
+            await self.advance(0.1)
+        await self.advance(RESPONSE_SECONDS)
+        assert [each.obstacle for each in (await first).pending] == [Obstacle.RUNNING]
+        second = started(self.eraser.erase(ADMIN, "/eve"))
+        await self.idle()
+        self.store.steps.release("Remove")
+        assert ((await self.finished(second)).files, self.store.steps.passed["Remove"]) == (1, 1)
+
+    async def test_a_file_that_arrives_meanwhile_goes_too(self):
+        await self.put("/eve/file")
+        self.store.steps.hold("applied Remove")
+        arrival, erasing = self.store.steps.arrival("applied Remove"), started(self.eraser.erase(ADMIN, "/eve"))
+        while not arrival.called:
+            await self.advance(0.1)
+        await self.put("/eve/late")
+        self.store.steps.release("applied Remove")
+        assert ((await self.finished(erasing)).files, await self.store.get("/eve")) == (2, None)
+
+    async def test_it_is_refused_during_a_rolling_upgrade(self):
+        await self.put("/eve/file")
+        self.store.inner.version = Feature.FORMAT_6
+        assert isinstance(await self.erase(), ServiceUnavailable)
+        assert await self.content("/eve/file") == b"content"
+
+    async def test_the_cost_does_not_depend_on_other_customers(self):
+        await self.put("/app/file")
+        await self.filesystem.policies.change(
+            ADMIN, "/app", PolicyChange(history=HistoryPolicy(keep=3600, overwrites=True))
+        )
+        rows, records = [], self.store.inner.records
+        self.store.records = lambda *args, **more: records(*args, **more).addCallback(
+            lambda page: rows.extend(page) or page
+        )
+
+        async def cost(others):
+            for name in ("eve", *others):
+                for _ in range(2):
+                    await self.put(f"/app/{name}/file")
+            rows.clear()
+            assert (await self.erase("/app/eve")).items == 1
+            return sum(not key.startswith("job/") for key, _ in rows)
+
+        assert await cost([]) == await cost([f"eve{number}" for number in range(20)])
