@@ -31,6 +31,7 @@ The package imports no server code. Apart from the fsspec adapter, it depends on
 ``webhooks.py``          :class:`Webhook`, :class:`WebhookTest` and their methods
 ``policies.py``          :class:`Policy`, :class:`PolicyPreview` and their methods
 ``history.py``           The trash, versions and rollback: :class:`HistoryItem` and its methods
+``erase.py``             :class:`Erased`, :class:`PendingErase` and their method
 ``status.py``            The health of the server and its nodes
 ``usage.py``             :class:`Usage`, :class:`UsageByUser` and their methods
 ``accounts.py``          Users, groups and keys: :class:`Account`, :class:`Key` and their methods
@@ -62,6 +63,7 @@ from callfs.client.accounts import Account, Key, Me, NewUser
 from callfs.client.changes import Change, ChangePage, Watch
 from callfs.client.client import Client
 from callfs.client.downloads import Download
+from callfs.client.erase import Erased, PendingErase
 from callfs.client.errors import (
     ApiError,
     AuthenticationFailed,
@@ -179,6 +181,7 @@ __all__ = [
     "DirectoryNotEmpty",
     "Download",
     "Entry",
+    "Erased",
     "FileAlreadyExists",
     "FileNotFound",
     "Grant",
@@ -213,6 +216,7 @@ __all__ = [
     "ParentNotADirectory",
     "PayloadTooLarge",
     "PeerUnavailable",
+    "PendingErase",
     "PermissionDenied",
     "Policy",
     "PolicyPreview",

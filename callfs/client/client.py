@@ -5,6 +5,7 @@ from __future__ import annotations
 from callfs.client.accounts import AccountMethods
 from callfs.client.changes import ChangeMethods
 from callfs.client.copies import CopyMethods
+from callfs.client.erase import EraseMethods
 from callfs.client.history import HistoryMethods
 from callfs.client.links import LinkMethods
 from callfs.client.shares import ShareMethods
@@ -24,6 +25,7 @@ class Client(
     ChangeMethods,
     WebhookMethods,
     HistoryMethods,
+    EraseMethods,
     AccountMethods,
     SignInMethods,
     UsageMethods,

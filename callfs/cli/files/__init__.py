@@ -8,6 +8,7 @@ They use :mod:`callfs.client` and import no server code, so that they start quic
 ``browse.py``          ``callfs ls``, ``tree`` and ``cat``
 ``change.py``          ``callfs cp``, ``mv``, ``rm`` and ``mkdir``
 ``history.py``         ``callfs trash``, ``versions`` and ``rollback``
+``erase.py``           ``callfs erase``
 ``devices.py``         Prints the keys that the history names
 ``undo.py``            Prints how to undo a deletion
 ``home_hint.py``       Names the user's home after a refused write
@@ -61,6 +62,7 @@ COMMANDS = {
     "trash": (f"{_PACKAGE}.history", "trash", "List, restore and empty deleted entries."),
     "versions": (f"{_PACKAGE}.history", "versions", "List, download and restore a file's earlier versions."),
     "rollback": (f"{_PACKAGE}.history", "rollback", "Restore a directory to a point in time."),
+    "erase": (f"{_PACKAGE}.erase", "erase", "Permanently delete a path with its history and uploads."),
     "mkdir": (f"{_PACKAGE}.change", "mkdir", "Create directories."),
     "chmod": (f"{_PACKAGE}.attributes", "chmod", "Change modes, for example to make files private."),
     "chown": (f"{_PACKAGE}.attributes", "chown", "Change the owner of files and directories."),

@@ -1,0 +1,79 @@
+"""Erasing a path with everything that the server keeps of it: the result, and the client's method."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime
+
+from callfs.client.arguments import ServerPath
+from callfs.client.base import BaseClient, path_target
+from callfs.client.connections import Request
+
+_RESPONSE_SECONDS = 20.0
+"""How long the server holds a request whose operation is still running."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PendingErase:
+    """
+    A reason why something of an erased path may still exist.
+
+    :ivar kind: ``files``, ``node``, ``backup``, ``held`` or ``delay``; see :ref:`erase`.
+    :ivar description: a phrase for people.
+    :ivar node: the node that has not erased its part yet.
+    :ivar until: when the delay ends, in UTC.
+    """
+
+    kind: str
+    description: str
+    node: str | None = None
+    until: datetime | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Erased:
+    """
+    The result of :meth:`Client.erase`.
+
+    :ivar files: the number of live files that the last attempt destroyed.
+    :ivar history_items: the number of items that it purged from the history.
+    :ivar pending: what is not finished yet. The path is completely erased if this is empty.
+    """
+
+    path: str
+    files: int
+    history_items: int
+    pending: tuple[PendingErase, ...]
+
+
+class EraseMethods(BaseClient):
+    """The method of :class:`callfs.client.Client` that erases a path."""
+
+    def erase(self, path: ServerPath) -> Erased:
+        """
+        Permanently delete a path with its history, links, unfinished uploads and thumbnails, on all nodes.
+
+        This requires the level ``manage``, and a key that does not sign tokens. It can be repeated, and succeeds
+        for a path that does not exist.
+
+        :raises Conflict: retention or a legal hold protects something there. Nothing was destroyed.
+        """
+        target = path_target(path, route="/v1/erase")
+        while True:
+            result = self._json(
+                Request(method="POST", target=target, repeatable=True, wait_seconds=_RESPONSE_SECONDS)
+            )
+            if all(each["kind"] != "running" for each in result["pending"]):
+                break
+        pending = tuple(
+            PendingErase(
+                kind=each["kind"],
+                description=each["description"],
+                node=each.get("node"),
+                until=datetime.fromisoformat(each["until"]) if "until" in each else None,
+            )
+            for each in result["pending"]
+        )
+        return Erased(
+            path=result["path"], files=result["files"], history_items=result["history_items"], pending=pending
+        )
