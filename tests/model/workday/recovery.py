@@ -145,6 +145,27 @@ def empty_the_trash(office):
         entry.is_destroyed |= not entry.is_live and (directory in entry.chain or not oracle.is_tracked(entry))
 
 
+def erase_a_directory(office):
+    """The history of everything else must stay, also that of the files which were moved out."""
+    oracle = office.oracle
+    directory, _ = office.pick_entry(lambda entry: entry.content is None and entry.parent is not None)
+    path = directory.path
+    office.cli(ADMIN, "erase", path, "--yes")
+    oracle.delete(directory, permanently=True)
+    for content in oracle.promised():
+        file = content.file
+        places = [file.path, content.stays_at or file.path]
+        if file.is_destroyed or any(each.is_destroyed for each in file.chain) or content.copies:
+            places += [past.path for past in content.pasts]
+        if any(is_within(each, path) for each in places) or not oracle.is_tracked(file):
+            content.is_promised = False
+    for entry in oracle.entries:
+        entry.is_destroyed |= not entry.is_live and (is_within(entry.path, path) or not oracle.is_tracked(entry))
+    left = [item["path"] for item in checks.history(office) if is_within(item["path"], path)]
+    assert not left, f"rule 5: the history still has {left}"
+    checks.check_history(office, [])
+
+
 def change_the_policy(office):
     options, keeps = office.pick(
         [
@@ -382,6 +403,7 @@ STEPS = {
     take_a_version_home: 0.7,
     delete_permanently: 1,
     empty_the_trash: 0.5,
+    erase_a_directory: 0.5,
     change_the_policy: 0.7,
     roll_back: 4,
     undo_a_device: 1.5,
