@@ -27,6 +27,16 @@ def test_names_and_values_are_hidden_and_survive_a_restart(tmp_path):
         assert cache.get(NAME) == VALUE
 
 
+def test_tags_are_hidden_and_still_find_their_entries(tmp_path):
+    with opened(tmp_path, KEYS[0]) as cache:
+        cache.put(NAME, VALUE, [b"eve's tag"])
+        cache.put("other", VALUE, [b"bob's tag"])
+        assert files_with(b"eve's", tmp_path) == []
+    with opened(tmp_path, KEYS[0]) as cache:
+        cache.remove_tagged([b"eve's tag"])
+        assert (cache.get(NAME), cache.get("other")) == (None, VALUE)
+
+
 def test_a_value_under_another_name_is_a_miss(tmp_path):
     with opened(tmp_path, KEYS[0]) as cache:
         cache.put(NAME, VALUE)
