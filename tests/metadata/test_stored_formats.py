@@ -25,7 +25,7 @@ from callfs.metadata.decisions.tree.lock_records import LOCKS_BY_PATH
 from callfs.metadata.decisions.tree.unfinished_copies import COPY_LEASES
 from callfs.metadata.export.reader import ExportReader
 from callfs.metadata.export_format import InodeRecord, Record, TableRecord
-from callfs.metadata.features import Feature
+from callfs.metadata.features import LATEST_RULES, Feature
 from callfs.metadata.feed import CHANGES
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.raft.state_files import read_meta
@@ -119,7 +119,7 @@ class StoredMetadataTests(SqliteBinding, TestCase):
         assert store.rules == 1
         assert (await store.apply(make.remove("/tree", recursive=True))).count == 3
         await first.start()
-        await until(lambda: store.rules == 6, "the newer rules")
+        await until(lambda: store.rules == LATEST_RULES, "the newer rules")
         await store.apply(make.create("/tree/a/f", "alice"))
         assert (await store.apply(make.remove("/tree", recursive=True))).count == 2
         take_apart = TakeApart(at=make.tick(), garbage_not_before_at=make.now)
