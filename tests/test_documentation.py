@@ -8,6 +8,7 @@ import runpy
 import shlex
 import subprocess
 import sys
+import textwrap
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -17,6 +18,7 @@ import callfs
 from callfs.cli import main
 from callfs.web.rest.openapi import ERRORS
 from tests.support import manual
+from tests.support.manual import blocks
 from tests.support.published_names import commands
 from tests.support.route_table import described_routes
 
@@ -48,6 +50,21 @@ def test_every_block_is_run():
     found = [each for page in manual.PAGES for each in manual.select(page)]
     assert not [each for each in found if each not in run and not each.is_exempt]
     assert not [each for each in run if each.is_exempt], "remove the 'not run' comment of these blocks"
+
+
+def test_the_guide_shows_the_code_of_the_example():
+    sources = [
+        each.read_text() for each in (manual.ROOT / "etc/example").iterdir() if each.suffix in (".py", ".js")
+    ]
+    excerpts = [
+        *blocks("README", "files.token"),
+        *blocks("application", language="python"),
+        *blocks("application", "new Uppy"),
+        *blocks("application", "function preview"),
+    ]
+    for excerpt in excerpts:
+        indented = [textwrap.indent(excerpt, " " * width) for width in (0, 2, 4)]
+        assert any("\n" + each in source for each in indented for source in sources), excerpt
 
 
 def lines(page: Path) -> Iterator[tuple[str, list[str]]]:

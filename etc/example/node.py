@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from callfs.client import CallFSError, Client, safe_join
+from callfs.client import CallFSError, Client
 
 ROOT = "/home/app"
 
@@ -57,16 +57,13 @@ def is_ready(admin: Client) -> bool:
     return True
 
 
-def add_application(admin: Client) -> str:
-    """Create the application's user, and return a signing key that reaches only its home."""
+def add_application(admin: Client) -> tuple[str, str]:
+    """Create the application's user. Return a key that signs tokens, and one that manages customers."""
     if all(user.id != "app" for user in admin.users()):
         admin.add_user("app", restricted=True)
-    key = admin.create_key(user="app", path=ROOT, signing=True).key
-    assert key is not None
-    return key
-
-
-def add_customer(admin: Client, name: str) -> None:
-    directory = safe_join(ROOT, name)
-    admin.mkdir(directory)
-    admin.set_policy(directory, quota={"bytes": 500_000_000, "files": 1000})
+    admin.set_policy(ROOT, child_quota={"bytes": 500_000_000, "files": 1000})
+    signing_key = admin.create_key(user="app", path=ROOT, signing=True).key
+    manage_key = admin.create_key(user="app", path=ROOT, level="manage").key
+    assert signing_key is not None
+    assert manage_key is not None
+    return signing_key, manage_key

@@ -22,8 +22,9 @@ class Refusal extends Error {}
 async function api(method, route, query = {}) {
   const response = await fetch(`/api/${route}?${new URLSearchParams(query)}`, { method });
   if (response.ok) return response.json();
-  if (response.status < 500) throw new Refusal((await response.json()).detail);
-  throw new Error("The server failed. Try again.");
+  if (response.status >= 500) throw new Error("The server failed. Try again.");
+  const { detail } = await response.json();
+  throw new Refusal(detail[0].msg ?? detail);
 }
 
 function preview(directoryUrl, file) {
@@ -41,11 +42,18 @@ function tile(directoryUrl, file) {
   return element("figure", {}, preview(directoryUrl, file), caption);
 }
 
+function attachmentItem({ id, name }) {
+  return element("li", {}, element("a", { href: `/api/attachment?attachment=${id}` }, name));
+}
+
 async function showGallery() {
   const gallery = await api("GET", "gallery");
   find("h1").textContent = `Gallery of ${gallery.customer}`;
   find("#usage").textContent = `${megabytes(gallery.usage.bytes)} of ${megabytes(gallery.usage.quota)} used`;
   find("#gallery").replaceChildren(...gallery.files.map((file) => tile(gallery.url, file)));
+  find("#avatar").replaceChildren(gallery.avatar ? element("img", { src: gallery.avatar, alt: "Your avatar" }) : "");
+  find("#attachments").replaceChildren(...gallery.attachments.map(attachmentItem));
+  find("#account").hidden = false;
   return gallery;
 }
 
@@ -89,8 +97,46 @@ function showUploader({ endpoint, directory }) {
   });
 }
 
-for (const button of document.querySelectorAll("header button")) {
-  button.onclick = () => api("PUT", "session", { name: button.value }).then(() => location.reload(), report);
+/** Call `action` with each file that is chosen in an input, even if it is the same again. */
+function onFile(selector, action) {
+  find(selector).onchange = async ({ target }) => {
+    const [file] = target.files;
+    target.value = "";
+    find("#errors").replaceChildren();
+    await action(file).then(showGallery).catch(report);
+  };
 }
-showGallery().then((gallery) => showUploader(gallery.upload), report);
+
+async function uploadAvatar({ endpoint, directory }, file) {
+  const uppy = new Uppy({ meta: { path: `${directory}/profile/avatar`, overwrite: "true" } });
+  uppy.use(Tus, { endpoint, headers: { Authorization: `Bearer ${await api("POST", "avatar-token")}` } });
+  uppy.on("upload-error", (_file, error, response) => report({ message: reason(error, response) }));
+  uppy.addFile(file);
+  await uppy.upload();
+  uppy.destroy();
+}
+
+async function attach(file) {
+  const { id, url } = await api("POST", "attachment");
+  const response = await fetch(url, { method: "PUT", body: file });
+  if (!response.ok) throw new Error(`${file.name}: ${(await response.json()).message}`);
+  await api("PUT", "attachment", { attachment: id, name: file.name });
+}
+
+async function erase() {
+  if (!confirm("Erase this customer and all their files? This cannot be undone.")) return;
+  const pending = await api("DELETE", "account");
+  find("main").replaceChildren(element("p", {}, pending.length ? `Still pending: ${pending.join("; ")}.` : "Erased."));
+}
+
+find("header form").onsubmit = (event) => {
+  event.preventDefault();
+  api("PUT", "session", { name: find("#name").value }).then(() => location.reload(), report);
+};
+find("#erase").onclick = () => erase().catch(report);
+showGallery().then(({ upload }) => {
+  showUploader(upload);
+  onFile("#new-avatar", (file) => uploadAvatar(upload, file));
+  onFile("#new-attachment", attach);
+}, report);
 setInterval(() => showGallery().catch(report), 3 * HOUR_MS); // before the gallery's token expires

@@ -9,22 +9,22 @@ import sys
 from contextlib import ExitStack
 from pathlib import Path
 
-from node import add_application, add_customer, running_node
+from node import add_application, running_node
 
 
 def run(data: Path, port: int, node_port: int) -> None:
     """Run until one of the processes ends, and then stop the others."""
     data.mkdir(mode=0o700, parents=True, exist_ok=True)
     with running_node(data, node_port, origin=f"http://127.0.0.1:{port}") as admin, ExitStack() as stack:
-        key_file = data / "signing-key"  # with a new key, unfinished uploads could not resume
-        if not key_file.exists():
-            key = add_application(admin)
-            for name in ("alice", "bob"):
-                add_customer(admin, name)
-            key_file.write_text(key)
+        signing_file, manage_file = data / "signing-key", data / "manage-key"
+        if not manage_file.exists():
+            signing_key, manage_key = add_application(admin)
+            signing_file.write_text(signing_key)
+            manage_file.write_text(manage_key)
         environment = os.environ | {
             "BASE": admin.url,
-            "APP_KEY": key_file.read_text(),
+            "APP_KEY": signing_file.read_text(),
+            "MANAGE_KEY": manage_file.read_text(),
             "SESSION_SECRET": secrets.token_hex(),
         }
         for command in (

@@ -6,14 +6,15 @@ from pathlib import Path
 import pytest
 
 from callfs.client import Client, InvalidPath
-from node import ROOT, add_application, add_customer, running_node
+from node import ROOT, add_application, running_node
 
 
 @pytest.fixture
 def files(tmp_path: Path) -> Iterator[Client]:
-    with running_node(tmp_path) as admin, Client(admin.url, add_application(admin)) as client:
-        add_customer(admin, "alice")
-        yield client
+    with running_node(tmp_path) as admin:
+        signing_key, _ = add_application(admin)
+        with Client(admin.url, signing_key) as client:
+            yield client
 
 
 def test_a_name_cannot_leave_its_directory(files: Client) -> None:

@@ -38,7 +38,7 @@ def test_the_manual(start_daemon):
             "   3.0 MiB        3 files  /shared",
             "   2.0 MiB        2 files  /shared/reports",
         ]
-        assert re.search(r"quota +10.0 GiB +/shared", run(node, block("users", "policy set")))
+        assert re.search(r"quota +10.0 GiB +/shared", run(node, block("users", "policy set /shared")))
         assert "/shared  (quota: 10.0 GiB, 100000 files)" in run(node, "callfs du -sh /shared")
         assert "quota" not in run(node, block("users", "policy unset"))
         run(node, block("users", "user set alice").strip() + f" -c {node.config_path}")

@@ -15,10 +15,10 @@ import jwt
 import pytest
 from playwright.sync_api import expect
 
-from callfs.client import Client
+from callfs.client import Client, QuotaExceeded
 from tests.browser.samples import picture
 from tests.browser.test_other_origin import ACTIVE, RED, assert_plays, red_pdf, shows
-from tests.support import http
+from tests.support import http, tus
 from tests.support.browser import wait_for
 from tests.support.forking import REPOSITORY
 from tests.support.manual import block
@@ -83,20 +83,25 @@ def example(tmp_path_factory, needs_tools):
 def files(example):
     with Client(example.node_url, example.key) as client:
         yield client
-        for entry in list(client.list(ALICE)):
-            client.remove(entry.path)
+        with Client(example.node_url, (example.data / "manage-key").read_text()) as manager:
+            manager.erase(ALICE)
 
 
 @pytest.fixture
 def page(blank, example, files):
-    blank.goto(example.url)
-    blank.get_by_role("button", name="alice").click()
-    expect(blank.locator("h1")).to_have_text("Gallery of alice")
-    return blank
+    return sign_up(blank, example, "alice")
+
+
+def sign_up(page, example, name):
+    page.goto(example.url)
+    page.get_by_label("Name", exact=True).fill(name)
+    page.get_by_role("button", name="Sign up").click()
+    expect(page.locator("h1")).to_have_text(f"Gallery of {name}")
+    return page
 
 
 def add(page, file):
-    page.locator("input[type=file]").first.set_input_files(file)
+    page.locator("#uploader input[type=file]").first.set_input_files(file)
 
 
 def upload(page, name, content_type, content):
@@ -239,7 +244,9 @@ def test_refusals_are_shown(page, files, film):
         page.reload()
         upload(page, name, content_type, b"other")
         expect(page.locator("#errors")).to_contain_text(reason)
-    assert [(entry.name, entry.size) for entry in files.list(ALICE)] == [("a.png", len(picture()))]
+    assert [(entry.name, entry.size) for entry in files.list(ALICE) if not entry.is_directory] == [
+        ("a.png", len(picture()))
+    ]
 
 
 def test_stored_scripts_do_not_run(page, example, files):
@@ -301,6 +308,80 @@ def test_the_worker_resumes_after_a_restart(page, example, files):
     example.start()
     wait_for_tag("b.png")
     assert not files.stat(f"{ALICE}/a.png").tags, "the worker started over"
+
+
+def contents(directory):
+    """Return the content of the node's files, except for the metadata database."""
+    found = [each for each in directory.rglob("*") if each.is_file() and not each.name.startswith("callfs.sqlite3")]
+    return [each.read_bytes() for each in found]
+
+
+def fill_every_limit(page, example, manager):
+    """Use up a customer's unfinished uploads, files and bytes, and overflow their history."""
+    manager.set_policy("/home/app/mallory", quota={"bytes": 3_000_000, "files": 110})
+    with closing(http.Client(("127.0.0.1", example.node_port), None)) as client:
+
+        def token(route):
+            return {"Authorization": "Bearer " + page.request.post(f"{example.url}/api/{route}").json()}
+
+        headers = token("avatar-token") | {"Content-Type": "image/png"}
+        for _ in range(5):
+            assert (
+                client.request("PUT", "/v1/files/home/app/mallory/profile/avatar", bytes(2_900_000), headers).status
+                < 300
+            )
+        for number in range(101):
+            fields = {"path": f"/home/app/mallory/{number}.png", "filetype": "image/png"}
+            status = tus.create(client, 1000, token(f"upload-token?name={number}.png"), **fields).status
+            assert status == 201 if number < 100 else status in (429, 507)
+        for number in range(109):
+            manager.write(f"/home/app/mallory/empty-{number}", b"")
+        with pytest.raises(QuotaExceeded):
+            manager.write("/home/app/mallory/one-more", b"")
+    eventually(lambda: manager.usage("/home/app/mallory").history.files == 1, within_seconds=30, what="the purge")
+
+
+def test_a_customer_from_signing_up_to_erasure(blank, example, files, tmp_path):
+    page, avatar = sign_up(blank, example, "eve"), "/home/app/eve/profile/avatar"
+    for name, size in (("a", 70), ("b", 90)):
+        (tmp_path / f"{name}.png").write_bytes(picture(size, size) + os.urandom(300_000))
+    thumbnails = []
+    for name, size in (("a", 70), ("b", 90), ("a", 70)):
+        page.get_by_label("New avatar").set_input_files(tmp_path / f"{name}.png")
+        expect(page.locator("#avatar img")).to_have_js_property("naturalWidth", size)
+        assert files.read(avatar) == (tmp_path / f"{name}.png").read_bytes()
+        url = page.locator("#avatar img").get_attribute("src")
+        thumbnails.append(page.request.get(url).body())
+        assert page.request.get(url.partition("?")[0]).status == 403
+    assert page.evaluate("Object.keys(localStorage).length"), "Uppy's defaults remember finished uploads"
+
+    name, report = "Отчёт, 100% 報告;.pdf", os.urandom(300_000)
+    page.get_by_label("New attachment").set_input_files(
+        {"name": name, "mimeType": "application/pdf", "buffer": report}
+    )
+    with page.expect_download() as started:
+        page.get_by_role("link", name=name).click()
+    assert (started.value.suggested_filename, started.value.path().read_bytes()) == (name, report)
+
+    with Client(example.node_url, (example.data / "manage-key").read_text()) as manager:
+        with page.context.browser.new_page() as other:
+            fill_every_limit(sign_up(other, example, "mallory"), example, manager)
+        assert manager.usage("/home/app/eve").history.files == 2
+    film = tmp_path / "film.mp4"
+    film.write_bytes(os.urandom(CHUNK + 1000))
+    upload_first_chunk(page, film)
+
+    markers = [*thumbnails, report[-64:], film.read_bytes()[:64]]
+    markers += [(tmp_path / f"{name}.png").read_bytes()[-64:] for name in "ab"]
+    stored = contents(example.data / "node")
+    assert [any(marker in each for each in stored) for marker in markers] == [True] * len(markers)
+    page.once("dialog", lambda dialog: dialog.accept())
+    page.get_by_role("button", name="Erase").click()
+    expect(page.locator("main")).to_have_text("Erased.")
+    stored = contents(example.data / "node")
+    assert not any(marker in each for each in stored for marker in markers)
+    assert page.request.post(f"{example.url}/api/avatar-token").status == 401
+    assert files.usage("/home/app/mallory").files == 110
 
 
 def test_the_fixture(needs_tools, tmp_path):

@@ -56,7 +56,7 @@ def test_application_backend(server):
 
     server.run("callfs cp /home/app/eve/invoice.txt /home/app/eve/old.txt; callfs rm /home/app/eve/old.txt")
     assert "old.txt" in server.run("callfs trash ls /home/app")
-    server.run(block("application", "--permanent"))
+    server.run(block("application", "callfs erase"))
     assert "eve" not in server.run("callfs trash ls /home/app; callfs ls /home/app")
 
 
