@@ -14,7 +14,6 @@ _CAUSES = {
     "disk": ("a disk was full", "add space"),
     "metadata": ("the metadata store was full", "add space"),
     "quota": ("a quota was full", "check for ransomware, or raise the quota"),
-    CHILD_QUOTA: ("a child quota was full", ""),
     LOST: ("the content was lost", "check the disks"),
 }
 _ACKNOWLEDGED = RecordKind("job/acknowledged", EarlyPurges)
@@ -28,18 +27,18 @@ async def check_early_purges(store: IMetadataStore, now: int) -> list[Finding]:
         if stored.name == BURST:
             found += _describe_thinning(stored.value, now)
             continue
+        if stored.name == CHILD_QUOTA:  # any customer can fill one, and must not be able to raise an alarm
+            if abs(now - stored.value.last_at) <= REPORT_PERIOD:
+                text = _describe(stored.value, "a child quota was full")
+                found.append(Finding(Code.HISTORY_PURGED_EARLY, about(Kind.HISTORY), text))
+            continue
         purges, (cause, step) = stored.value, _CAUSES[stored.name]
         if abs(now - purges.last_at) <= REPORT_PERIOD:
             is_routine = stored.name == "quota" and abs(now - purges.fresh_at) > REPORT_PERIOD
-            text = (
-                f"{count_text(purges.files, 'file')} ({size_text(purges.bytes)}) purged early since "
-                f"{time_text(purges.first_at)} because {cause}; this is reported until "
-                f"{time_text(purges.last_at + REPORT_PERIOD)}"
-            )
+            text = _describe(purges, cause)
             step = f"list the losses with callfs trash ls --purged, and {step}"
             seen = await _ACKNOWLEDGED.read(store, stored.name)
-            # Any customer can fill a child quota, and must not be able to raise an alarm.
-            if stored.name == CHILD_QUOTA or (seen is not None and seen.value == purges):
+            if seen is not None and seen.value == purges:
                 found.append(Finding(Code.HISTORY_PURGED_EARLY, about(Kind.HISTORY), text))
                 continue
             if seen is not None and stored.name == "quota" and seen.value.fresh_at == purges.fresh_at:
@@ -61,6 +60,14 @@ async def check_early_purges(store: IMetadataStore, now: int) -> list[Finding]:
                 )
             )
     return found
+
+
+def _describe(purges: EarlyPurges, cause: str) -> str:
+    return (
+        f"{count_text(purges.files, 'file')} ({size_text(purges.bytes)}) purged early since "
+        f"{time_text(purges.first_at)} because {cause}; this is reported until "
+        f"{time_text(purges.last_at + REPORT_PERIOD)}"
+    )
 
 
 def _describe_thinning(purges: EarlyPurges, now: int) -> list[Finding]:
