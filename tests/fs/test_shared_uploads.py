@@ -272,7 +272,7 @@ class TestSharedUploads(EngineCase):
             await self.uploads.receive(ALICE, (await self.uploads.create(ALICE, plan(2, path))).id, 0, body(b"0"))
         *ancestors, directory = await self.store.get_chain("/a/b")
         chain = (*ancestors, with_quota(directory, Quota(bytes=100)))
-        assert await self.filesystem.buckets.unfinished.reserved(chain, "") == [("/a/b/f", 1)]
+        assert await self.filesystem.buckets.unfinished.reserved("/a/b/new", chain, "") == [("/a/b/f", 1)]
 
     async def test_stopping_keeps_the_bytes(self):
         request, _ = await self.stalled(b"01")
