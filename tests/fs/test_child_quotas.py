@@ -137,6 +137,22 @@ class TestPurge(ChildCase):
         await self.purge()
         assert await self.trash() == sorted([*others, "/app/eve/w", "/app/eve/x"])
 
+    async def test_an_inner_child_loses_its_excess_before_the_outer_one_is_examined(self):
+        await self.limit_children("/app", bytes=200)
+        await self.limit_children("/app/org", bytes=100)
+        await self.discard("/app/org/bob/a", "/app/org/bob/b")
+        await self.discard("/app/org/eve/a", "/app/org/eve/b", size=100)
+        self.patch(child_purge, "_IDLE_PER_BUSY_SECOND", 10**9)
+        await self.purge()
+        assert await self.trash() == ["/app/org/bob/a", "/app/org/bob/b", "/app/org/eve/b"]
+        await self.discard("/app/org/eve/c", size=100)  # Eve's next turn is far away
+        await self.purge()
+        assert await self.trash() == ["/app/org/bob/a", "/app/org/bob/b", "/app/org/eve/b", "/app/org/eve/c"]
+        await self.discard("/app/org/joe/a")
+        self.job = None
+        await self.purge()
+        assert await self.trash() == ["/app/org/bob/b", "/app/org/eve/c", "/app/org/joe/a"]
+
     async def test_old_versions_count_and_raise_no_alarm(self):
         for _ in range(25):
             await self.write("/app/eve/avatar", 30)

@@ -183,14 +183,19 @@ class ChildPurge:
         if not policies:
             return
         await self._count()
-        deadline = clock.seconds() + _RUN_SECONDS
-        for path in [path for path in self._exceeded if self._not_before.get(path, 0) <= clock.seconds()]:
-            if clock.seconds() >= deadline or not await self._may_purge():
-                return
-            may_have_more = await self._purge(path, deadline)
-            del self._exceeded[path]
-            if may_have_more:
+        deadline, waiting = clock.seconds() + _RUN_SECONDS, set[str]()
+        # An outer child waits for those inside it. Otherwise, one's excess would cost the others their history.
+        outer = {each for path in self._exceeded for each in paths.ancestors(path)}
+        for path in sorted(self._exceeded, key=lambda path: (path in outer, path in outer and -paths.depth(path))):
+            if path not in waiting and self._not_before.get(path, 0) <= clock.seconds():
+                if clock.seconds() >= deadline or not await self._may_purge():
+                    return
+                may_have_more = await self._purge(path, deadline)
+                del self._exceeded[path]
+                if not may_have_more:
+                    continue
                 self._exceeded[path] = None
+            waiting.update(paths.ancestors(path))
 
     async def _read_policies(self) -> dict[str, Quota]:
         """Return the index of the child quotas, and remove the entries whose directories are gone."""
@@ -248,7 +253,9 @@ class ChildPurge:
         finally:
             candidates.report(directory=path)
         self._not_before[path] = context.clock.seconds() + _IDLE_PER_BUSY_SECOND * busy_seconds
-        return excess < found.excess[unit]  # if all is protected, a new item or the next scan selects the child
+        if excess == found.excess[unit]:
+            return False  # all is protected, so a new item or the next scan selects the child
+        return excess > 0 or len(found.excess) > 1
 
     async def _examine(self, path: str) -> _Examined | None:
         """Read a child's history and quota anew. Return ``None`` if the size of a tree is not known exactly."""
