@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from typing import Any, NamedTuple, TypeVar, cast
 
@@ -59,10 +59,12 @@ class Guard(NamedTuple):
     A quota check that a command's decision cannot make. Near a limit, it runs under the locks of the accounts.
 
     :param check: raises an error to refuse the command.
+    :param new_directory: the path of a missing directory that has a quota. It has no account to lock.
     """
 
     accounts: Collection[str]
     check: Callable[[], Awaitable[object]]
+    new_directory: str | None = None
 
 
 async def apply_with_usage(
@@ -87,7 +89,7 @@ async def apply_with_usage(
             hints.note_chain(await context.metadata.get_chain(command.path), command.path, context.clock.seconds())
         accounts = _expected_accounts(context, command)
     if guard is not None:
-        attempt, accounts = partial(_guarded, guard, attempt), {*accounts, *guard.accounts}
+        attempt, accounts = partial(_guarded, context, guard, attempt, requester), {*accounts, *guard.accounts}
     for _ in range(_MAX_ATTEMPTS):
         try:
             if not accounts:
@@ -125,9 +127,21 @@ async def _make_room(context: FileContext, command: Command[Any]) -> bool:
     return False
 
 
-async def _guarded(guard: Guard, attempt: Callable[[Any], Awaitable[Any]], command: Command[Any]) -> Any:
-    await guard.check()
-    return await attempt(command)
+async def _guarded(
+    context: FileContext,
+    guard: Guard,
+    attempt: Callable[[Any], Awaitable[Any]],
+    requester: Requester | None,
+    command: Command[Any],
+) -> Any:
+    async with AsyncExitStack() as stack:
+        if guard.new_directory is not None:
+            # This lock is always taken after those of the accounts, so it cannot cause a deadlock.
+            await stack.enter_async_context(
+                locked(context, QUOTA_PREFIX + guard.new_directory, requester=requester)
+            )
+        await guard.check()
+        return await attempt(command)
 
 
 async def _attempt_in_turn(

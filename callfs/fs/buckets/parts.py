@@ -76,8 +76,8 @@ class PartPublisher(Publisher):
     upload: MultipartUpload
     max_total: int
     expiry_seconds: float
-    _limited: Sequence[str] = ()
-    """The accounts of the directories above the object that have a quota."""
+    _limited: Sequence[Inode] = ()
+    """The directories above the object that have a quota. The last one may not exist yet."""
 
     async def admit(self) -> Admission:
         self.check_options()
@@ -113,8 +113,11 @@ class PartPublisher(Publisher):
 
     def guard(self, size: int, /) -> Guard | None:
         # Other parts may have been stored while this one arrived.
-        accounts = [each for each in self._limited if each != NEW_DIRECTORY]
-        return Guard(accounts, partial(self.admit_size, size)) if self._limited else None
+        paths_by_account = {each.id: each.path for each in self._limited}
+        new_directory = paths_by_account.pop(NEW_DIRECTORY, None)
+        return (
+            Guard(paths_by_account.keys(), partial(self.admit_size, size), new_directory) if self._limited else None
+        )
 
     async def admit_size(self, size: int) -> Admission:
         """Check that the upload exists, and that a part of this size fits within its limit and the quotas."""
@@ -131,7 +134,7 @@ class PartPublisher(Publisher):
         check_total(total, self.max_total)
         # The parts are charged to their user. They must also fit into the object's directory.
         await check_part(context, self.principal, upload.path, size, hidden[-1].size, is_resumable(item))
-        self._limited = [part[-1].id for part, _ in quotas_along(chain, upload.path)]
+        self._limited = [part[-1] for part, _ in quotas_along(chain, upload.path)]
         existing = chain[-1] if chain[-1].path == upload.path else None
         reserved = await UnfinishedMultipart(context).reserved(upload.path, chain, upload.id)
         try:

@@ -459,14 +459,15 @@ def test_uploads_count_against_a_directory_quota_together(s3, carol, bucket):
 
 
 @pytest.mark.parametrize("uploads", [1, 6])
-def test_concurrent_parts_stay_within_a_directory_quota(s3, daemon, carol, bucket, uploads):
-    assert carol.request("PATCH", f"/v1/policy/{bucket}", b'{"quota": {"bytes": 1000}}').status == 200
+@pytest.mark.parametrize("quota", [b"quota", b"child_quota"])
+def test_concurrent_parts_stay_within_a_directory_quota(s3, daemon, carol, bucket, uploads, quota):
+    assert carol.request("PATCH", f"/v1/policy/{bucket}", b'{"%s": {"bytes": 1000}}' % quota).status == 200
     raw, body = RawS3(daemon), bytes(600)
-    ids = [Upload.begin(s3, bucket).target["UploadId"] for _ in range(uploads)]
+    ids = [Upload.begin(s3, bucket, "new/key").target["UploadId"] for _ in range(uploads)]
     with ExitStack() as stack:
         wires = [stack.enter_context(raw.http.connect()) for _ in range(6)]
         for number, wire in enumerate(wires):
-            target = f"/{bucket}/key?partNumber={number + 1}&uploadId={ids[number % uploads]}"
+            target = f"/{bucket}/new/key?partNumber={number + 1}&uploadId={ids[number % uploads]}"
             headers = raw.sign("PUT", target, body) | {"Content-Length": "600", "Expect": "100-continue"}
             wire.send_request("PUT", target, headers)
             assert wire.read_head().status == 100
