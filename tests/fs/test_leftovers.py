@@ -14,7 +14,7 @@ from callfs.metadata.accounts import USERS
 from callfs.metadata.buckets.multipart import UploadState
 from callfs.metadata.commands import SetDirectory, WriteRecords
 from callfs.metadata.short_lived import FAILED_REPLACEMENTS
-from callfs.model import Level, Quota
+from callfs.model import Level, Preconditions, Quota
 from callfs.telemetry.metrics import Metrics
 from tests.backends.support import make_local
 from tests.fs.test_accounts import AccountCase
@@ -172,6 +172,19 @@ class TestLeftovers(AccountCase):
             second = await uploads.create(phone, plan)
             assert [each.id for each in await uploads.unfinished(phone)] == [second.id]
             await uploads.remove(phone, second.id)
+
+    async def test_an_upload_that_cannot_be_stored_supersedes_no_other(self):
+        await self.set("dora", quota=Quota(bytes=100))
+        dora = await self.new_principal()
+        for uploads, path in ((self.node.uploads, "/share/a"), (self.node.shared_uploads, "/share/b")):
+            plan = UploadPlan(user="dora", length=40, path=path, content_id="c" * 22)
+            replacing = await uploads.create(dora, plan)
+            await uploads.create(dora, replace(plan, preconditions=Preconditions(if_none_match=("*",))))
+            await self.put(path, principal=ADMIN)
+            new = await uploads.create(dora, replace(plan, path="/share/new"))
+            assert {each.id for each in await uploads.unfinished(dora)} == {replacing.id, new.id}
+            for each in (replacing, new):
+                await uploads.remove(dora, each.id)
 
     async def test_nothing_is_aborted_for_a_write_that_would_fail_anyway(self):
         await self.set("dora", quota=Quota(bytes=100))

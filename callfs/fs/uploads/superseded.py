@@ -21,7 +21,7 @@ async def superseded_ids(
     context: FileContext, principal: Principal, new: UploadPlan, others: Mapping[str, UploadPlan]
 ) -> set[str]:
     """
-    Return the principal's uploads that have a later upload of their path, or whose preconditions have failed.
+    Return the principal's uploads whose preconditions have failed, or that have a later, valid one of their path.
 
     :param new: the admitted plan of the upload that is about to begin.
     :param others: the plans of the unfinished uploads that no request is using, by ID and oldest first.
@@ -31,7 +31,6 @@ async def superseded_ids(
         for upload_id, plan in others.items()
         if not plan.is_part and plan.may_delete_for(principal, new)
     }
-    latest = {plan.path: upload_id for upload_id, plan in own.items() if plan.path != new.path}
 
     async def can_be_stored(upload_id: str) -> bool:
         plan = own[upload_id]
@@ -41,6 +40,7 @@ async def superseded_ids(
             return False
         return True
 
-    candidates = list(latest.values())
+    candidates = [upload_id for upload_id, plan in own.items() if plan.path != new.path]
     verdicts = await map_in_order(candidates, can_be_stored)
-    return own.keys() - {each for each, is_storable in zip(candidates, verdicts, strict=True) if is_storable}
+    latest = {own[each].path: each for each, is_storable in zip(candidates, verdicts, strict=True) if is_storable}
+    return own.keys() - latest.values()
