@@ -186,6 +186,18 @@ class TestLeftovers(AccountCase):
             for each in (replacing, new):
                 await uploads.remove(dora, each.id)
 
+    async def test_the_received_part_of_a_superseded_upload_makes_way_if_that_suffices(self):
+        await self.set("dora", quota=Quota(bytes=70))
+        dora = await self.new_principal()
+        plan = UploadPlan(user="dora", length=60, path="/share/new", content_id="c" * 22)
+        for uploads in (self.node.uploads, self.node.shared_uploads):
+            first = await uploads.create(dora, plan)
+            await uploads.receive(dora, first.id, 0, MemoryBody(bytes(50)))
+            await self.refused(QuotaExceeded, uploads.create(dora, replace(plan, length=71)))
+            assert [each.id for each in await uploads.unfinished(dora)] == [first.id]
+            second = await uploads.create(dora, replace(plan, length=70))
+            await uploads.remove(dora, second.id)
+
     async def test_nothing_is_aborted_for_a_write_that_would_fail_anyway(self):
         await self.set("dora", quota=Quota(bytes=100))
         await self.add_part(old := await self.new_principal())

@@ -128,19 +128,21 @@ class SharedUploads:
 
     async def create(self, principal: Principal, plan: UploadPlan) -> Progress:
         """Create an upload, provided that it could be published in the current state."""
-        plan = await admit_upload(self._context, principal, plan)
-        check = partial(self._check_quotas, principal, plan, 0 if plan.deferred else plan.length)
-        if plan.is_final:  # its parts may be from an earlier credential
-            await check()
-        else:
-            try:
-                await with_room(self._context, check, principal.user, is_new_shared=True)
-            except QuotaExceeded as refusal:
-                if not await self._remove_superseded(refusal, principal, plan):
-                    raise
-                await check()
+        try:
+            plan = await self._admit(principal, plan)
+        except QuotaExceeded:
+            if plan.is_final or not await self._remove_superseded(principal, plan):
+                raise
+            plan = await self._admit(principal, plan)
         progress = _progress_of(await self._begin(principal, plan))
         return await self._complete(principal, progress.id) if progress.awaits_publication else progress
+
+    async def _admit(self, principal: Principal, plan: UploadPlan) -> UploadPlan:
+        plan = await admit_upload(self._context, principal, plan)
+        check = partial(self._check_quotas, principal, plan, 0 if plan.deferred else plan.length)
+        # The parts of a concatenation may be from an earlier credential.
+        await (check() if plan.is_final else with_room(self._context, check, principal.user, is_new_shared=True))
+        return plan
 
     async def peek(self, principal: Principal, upload_id: str) -> Progress:
         """Return the stored state of an upload or its result, without interrupting or publishing it."""
@@ -289,8 +291,18 @@ class SharedUploads:
                 raise
             raise with_unfinished_uploads(error) from None
 
-    async def _remove_superseded(self, refusal: QuotaExceeded, principal: Principal, new: UploadPlan) -> bool:
+    async def _remove_superseded(self, principal: Principal, new: UploadPlan) -> bool:
         """Abort the superseded uploads that keep a new one from fitting, and return whether there were any."""
+        # Their parts are charged to the user, so the admission may have been refused because of them.
+        new = await admit_upload(self._context, replace(principal, quota=None), new)
+        try:
+            await self._check_quotas(principal, new, 0 if new.deferred else new.length)
+        except QuotaExceeded as refusal:
+            superseded = await self._superseded_by(principal, new)
+            return await make_room(self._context, refusal, new.user, is_new_shared=True, superseded=superseded)
+        return False
+
+    async def _superseded_by(self, principal: Principal, new: UploadPlan) -> set[str]:
         context, plans = self._context, {}
         for each in sorted(await context.usage.uploads.all(context.metadata), key=lambda each: each.id):
             is_of_sender = each.uploader.user == new.user and new.sub in (None, each.uploader.sub)
@@ -299,8 +311,7 @@ class SharedUploads:
                 item = await context.metadata.get(upload_path(each.id))
                 if item is not None and not (progress := _progress_of(_upload_of(item))).awaits_publication:
                     plans[each.id] = progress.plan
-        superseded = await superseded_ids(context, principal, new, plans)
-        return await make_room(context, refusal, new.user, is_new_shared=True, superseded=superseded)
+        return await superseded_ids(context, principal, new, plans)
 
     async def _begin(self, principal: Principal, plan: UploadPlan) -> MultipartUpload:
         state = UploadState(plan=msgspec.json.encode(plan).decode(), length=None if plan.deferred else plan.length)
