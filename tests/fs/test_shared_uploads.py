@@ -76,6 +76,13 @@ def test_a_token_reaches_only_the_uploads_that_it_could_have_sent():
     assert not own.may_delete_for(ALICE.with_key("other", Level.APPEND), own)
 
 
+def test_a_token_without_a_sub_displaces_no_upload_outside_its_path():
+    token = TokenLimits(path="/eve/", ops=("create", "replace"), expires_at=0, max_size=1)
+    eve, own = replace(ALICE.with_key("key"), token=token), plan(1, "/eve/f", key_id="key", sub="")
+    assert own.may_delete_for(eve, own)
+    assert not replace(own, path="/bob/f").may_delete_for(eve, own)
+
+
 class TestSharedUploads(EngineCase):
     async def setUp(self):
         await super().setUp()

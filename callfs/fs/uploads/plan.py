@@ -108,7 +108,7 @@ class UploadPlan(WriteSpec, frozen=True, kw_only=True, omit_defaults=True):
 
     def may_delete_for(self, principal: Principal, new: UploadPlan) -> bool:
         """Return whether a principal may give up this upload in favor of a new one, which has been admitted."""
-        if principal.token is None:
+        if principal.token is None or not principal.token.sub:  # tokens without a sub can have different holders
             return self.is_open_to(principal, new.account)
         # An application may sign each token for one path, type and size, so those limits do not matter here.
         return (self.user, self.account) == (new.user, new.account) and self._is_from_holder(principal)
