@@ -198,6 +198,20 @@ class TestLeftovers(AccountCase):
             second = await uploads.create(dora, replace(plan, length=70))
             await uploads.remove(dora, second.id)
 
+    async def test_an_upload_is_not_given_up_for_one_that_a_second_quota_refuses(self):
+        await self.set("dora", quota=Quota(bytes=110))
+        await self.put("/share/limited/file", principal=ADMIN)
+        limit = SetDirectory(at=self.now(), principal=ADMIN, path="/share/limited", quota={"bytes": 100})
+        await self.store.apply(limit)
+        dora = await self.new_principal()
+        plan = UploadPlan(user="dora", length=45, path="/share/limited/new", content_id="c" * 22)
+        for uploads in (self.node.uploads, self.node.shared_uploads):
+            begun = [await uploads.create(dora, each) for each in (plan, replace(plan, length=55, path="/share/z"))]
+            await self.refused(QuotaExceeded, uploads.create(dora, replace(plan, length=60)))
+            assert {each.id for each in await uploads.unfinished(dora)} == {each.id for each in begun}
+            for each in begun:
+                await uploads.remove(dora, each.id)
+
     async def test_nothing_is_aborted_for_a_write_that_would_fail_anyway(self):
         await self.set("dora", quota=Quota(bytes=100))
         await self.add_part(old := await self.new_principal())

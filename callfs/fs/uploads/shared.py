@@ -8,7 +8,7 @@ The operations follow those of :class:`callfs.fs.uploads.unfinished.UnfinishedUp
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Collection, Sequence
 from contextlib import aclosing, closing, suppress
 from functools import partial
 from typing import Any
@@ -260,7 +260,9 @@ class SharedUploads:
 
     # Changes.
 
-    async def _check_quotas(self, principal: Principal, plan: UploadPlan, size: int) -> None:
+    async def _check_quotas(
+        self, principal: Principal, plan: UploadPlan, size: int, ignored_ids: Collection[str] = ()
+    ) -> None:
         """Check that further bytes fit even if the user's own uploads reach their declared lengths."""
         context = self._context
         chain = await context.metadata.get_chain(plan.path) if plan.path else ()
@@ -272,7 +274,11 @@ class SharedUploads:
             for each in await context.usage.uploads.all(context.metadata)
             if each.is_shared and each.uploader.user == plan.user and not each.is_final
         ]
-        reserved = [("" if each.path == paths.ROOT else each.path, each.claimed_bytes) for each in others]
+        reserved = [
+            ("" if each.path == paths.ROOT else each.path, each.claimed_bytes)
+            for each in others
+            if each.id not in ignored_ids
+        ]
         charged = Totals(sum(each.parts.bytes > 0 for each in others), sum(each.parts.bytes for each in others))
         try:
             await check_size(
@@ -295,10 +301,15 @@ class SharedUploads:
         """Abort the superseded uploads that keep a new one from fitting, and return whether there were any."""
         # Their parts are charged to the user, so the admission may have been refused because of them.
         new = await admit_upload(self._context, replace(principal, quota=None), new)
+        check = partial(self._check_quotas, principal, new, 0 if new.deferred else new.length)
         try:
-            await self._check_quotas(principal, new, 0 if new.deferred else new.length)
+            await check()
         except QuotaExceeded as refusal:
             superseded = await self._superseded_by(principal, new)
+            try:
+                await check(superseded)
+            except QuotaExceeded:
+                return False  # the refusal names only one of the quotas
             return await make_room(self._context, refusal, new.user, is_new_shared=True, superseded=superseded)
         return False
 

@@ -8,7 +8,7 @@ unknown, the next request for the upload's offset resolves it. An upload that is
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 
 import msgspec
@@ -228,6 +228,10 @@ class UnfinishedUploads:
         }
         plans = {upload_id: upload.plan for upload_id, upload in idle.items()}
         superseded = await superseded_ids(self.context, principal, new, plans)
+        try:
+            await self._reservation(principal, new, superseded).check(0 if new.deferred else new.length)
+        except QuotaExceeded:
+            return False  # the refusal names only one of the quotas
         claims = [
             Claim(upload_id, plan.path, plan.claimed_bytes(idle[upload_id].content.size), plan.last_key_id)
             for upload_id, plan in plans.items()
@@ -428,9 +432,13 @@ class UnfinishedUploads:
             raise upload_not_found()
         return upload
 
-    def _reservation(self, principal: Principal, plan: UploadPlan) -> Reservation:
+    def _reservation(
+        self, principal: Principal, plan: UploadPlan, ignored_ids: Collection[str] = ()
+    ) -> Reservation:
         def others() -> Iterator[tuple[UploadPlan, int]]:
-            return ((each.plan, each.content.size) for each in self._open.values() if each.plan is not plan)
+            for upload_id, each in self._open.items():
+                if each.plan is not plan and upload_id not in ignored_ids:
+                    yield each.plan, each.content.size
 
         return Reservation(self.context, principal, plan, others)
 
