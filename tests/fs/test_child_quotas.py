@@ -7,10 +7,12 @@ from twisted.internet.defer import DeferredList, succeed
 
 from callfs.errors import NotADirectory, PermissionDenied, QuotaExceeded
 from callfs.fs.types import MoveRequest
+from callfs.fs.usage.reader import Accuracy, Reading, UsageReader
 from callfs.jobs.health.early_purges import check_early_purges
 from callfs.jobs.purge import child_purge
 from callfs.jobs.purge.quota_purge import QuotaPurge
 from callfs.metadata.commands import AttributeChanges, SetDirectory, TakeApart
+from callfs.metadata.history.policy import HistoryPolicy
 from callfs.metadata.quotas import CHILD_QUOTAS, Totals
 from callfs.model import Level, Principal, Quota
 from callfs.storage.findings import Verdict
@@ -88,6 +90,7 @@ class TestUsage(ChildCase):
         await self.write("/other/sub/f", 1)
         for principal, path in ((BOB, "/app"), (Principal("alice", level=Level.WRITE), "/app"), (ALICE, "/other")):
             await self.refused(PermissionDenied, self.usage.of_children(principal, path, "", 10))
+        await self.refused(PermissionDenied, self.usage.of_children(BOB, "/other/sub/f", "", 10))
         await self.refused(NotADirectory, self.usage.of_children(ADMIN, "/other/sub/f", "", 10))
         assert len((await self.usage.of_children(ADMIN, "/other", "", 10)).children) == 1
 
@@ -238,6 +241,49 @@ class TestPurge(ChildCase):
         await self.discard("/firm/eve/a", "/firm/eve/b", "/firm/eve/c")
         await self.purge()
         assert len(await self.trash()) == 3
+
+    async def test_firm_history_does_not_displace_the_ordinary(self):
+        await self.limit_children("/", bytes=100)
+        self.context.quotas.protected_seconds = 600
+        await self.discard("/eve/a", "/eve/b", "/eve/c")
+        await self.advance(600)
+        policy = HistoryPolicy(3600, firm=True)
+        await self.store.apply(SetDirectory(at=self.now(), principal=ADMIN, path="/eve", history=policy))
+        await self.discard("/eve/firm")
+        await self.purge()
+        assert await self.trash() == ["/eve/b", "/eve/c", "/eve/firm"]
+
+    async def test_expired_history_does_not_displace_older_history(self):
+        await self.filesystem.session(ALICE).create_directory("/app/eve/brief")
+        policy = HistoryPolicy(60)
+        await self.store.apply(SetDirectory(at=self.now(), principal=ADMIN, path="/app/eve/brief", history=policy))
+        await self.discard("/app/eve/a", "/app/eve/b", "/app/eve/brief/c")
+        await self.advance(60)
+        await self.purge()
+        assert await self.trash() == ["/app/eve/a", "/app/eve/b"]
+
+    async def test_a_child_keeps_no_claim_on_a_directory_that_has_left_it(self):
+        await self.discard("/app/eve/given/a", "/app/eve/a", "/app/eve/b", "/app/eve/c")
+        await self.move("/app/eve/given", "/app/bob")
+        await self.purge()
+        assert await self.trash() == ["/app/bob/a", "/app/eve/b", "/app/eve/c"]
+
+    async def test_nothing_is_purged_while_the_size_of_a_tree_is_not_exact(self):
+        await self.discard("/app/eve/a", "/app/eve/b")
+        await self.write("/app/eve/tree/f", 40)
+        await self.remove("/app/eve/tree")
+        read = UsageReader.read
+
+        async def read_behind(*arguments):
+            found = await read(*arguments)
+            return Reading(found.totals, found.users, Accuracy.BEHIND)
+
+        patch = self.patch(UsageReader, "read", read_behind)
+        await self.purge()
+        patch.restore()
+        assert len(await self.trash()) == 3
+        await self.purge()
+        assert await self.trash() == ["/app/eve/b", "/app/eve/tree"]
 
     async def test_nothing_is_purged_after_a_rewind(self):
         await self.discard("/app/eve/a", "/app/eve/b", "/app/eve/c")
