@@ -199,15 +199,28 @@ class TestPurge(ChildCase):
         await self.purge()
         assert (await self.history_of("/app")).ordinary == Totals(2, 100)
 
-    async def test_the_history_follows_a_moved_directory(self):
-        await self.discard("/app/eve/a", "/app/eve/deep/b", "/outside/c")
+    async def test_a_move_puts_no_earlier_history_under_another_quota(self):
+        await self.limit("/app/paid", bytes=1000)
+        await self.discard("/app/paid/sub/a", "/app/paid/top/a", "/docs/a", "/notes/a", size=400)
+        await self.discard("/app/eve/a")
+        for source, destination in (
+            ("/app/paid/sub", "/app/eve/sub"),
+            ("/app/paid/top", "/app/top"),
+            ("/docs", "/app/docs"),
+            ("/notes", "/app/eve/notes"),
+        ):
+            await self.move(source, destination)
+        await self.purge()
+        assert len(await self.trash()) == 5
+
+    async def test_the_history_follows_a_moved_child(self):
+        await self.discard("/app/eve/a", "/app/eve/deep/b", "/app/eve/deep/c")
         await self.discard("/app/bob/a", "/app/bob/b", "/app/bob/c")
         await self.move("/app/eve", "/app/eva")
-        await self.move("/outside", "/app/eva/inside")
         await self.move("/app/bob", "/archive")
         await self.discard("/app/eva/d")
         await self.purge()
-        assert await self.trash() == ["/app/eva/d", "/app/eva/inside/c", "/archive/a", "/archive/b", "/archive/c"]
+        assert await self.trash() == ["/app/eva/d", "/app/eva/deep/c", "/archive/a", "/archive/b", "/archive/c"]
 
     async def test_what_was_restored_since_the_scan_does_not_count(self):
         await self.discard("/app/eve/a", "/app/eve/b")

@@ -41,7 +41,7 @@ from callfs.metadata.quotas import (
     quota_in,
 )
 from callfs.metadata.records import truncated
-from callfs.model import HISTORY_ID, Inode, Quota
+from callfs.model import HISTORY_ID, ROOT_INODE_ID, Inode, Quota
 from callfs.storage.context import StorageContext
 
 _MAX_SCAN_AGE_SECONDS = 300.0
@@ -59,7 +59,7 @@ class _Child(NamedTuple):
     A child that an item came from.
 
     :param quota: its quota. That of a deleted child is the one that it has in the history.
-    :param source: the former path of a directory, at or below which the item is indexed.
+    :param source: the path that the child had, at or below which the item is indexed.
     """
 
     path: str
@@ -96,23 +96,33 @@ class _Origins:
             if len(self._found) >= _MAX_CACHED:
                 self._found.clear()
                 self._facts.forget()
-            self._found[key] = await self._facts.run(partial(self._find, item, directory))
+            self._found[key] = await self._facts.run(partial(self._find, item))
         return self._found[key]
 
-    def _find(self, item: Inode, former_directory: str) -> Sequence[_Child]:
-        slot = slot_of(self._facts, item)
-        directory = slot[-1].path if item.is_directory else paths.parent(slot[-1].path)
+    def _find(self, item: Inode) -> Sequence[_Child]:
+        retained, slot = retained_of(item), slot_of(self._facts, item)
+        former_ids = (ROOT_INODE_ID, *retained.ancestor_ids)
+        if item.is_directory and len(former_ids) == paths.depth(retained.path):
+            former_ids += (item.id,)
         by_path, found = {each.path: each for each in slot if each.id}, []
         for parent in slot:
-            if not has_child_quota(parent) or paths.depth(parent.path) >= paths.depth(directory):
+            # A directory that is moved in must not bring its earlier history under the quota.
+            if not has_child_quota(parent) or parent.id not in former_ids[:-1]:
                 continue
-            path = (*paths.ancestors(directory), directory)[paths.depth(parent.path) + 1]
-            child = by_path.get(path) or self._facts.chain(path)[-1]  # if it is gone, its successor
+            depth = former_ids.index(parent.id) + 1
+            path = _ancestor_at(slot[-1].path, paths.depth(parent.path) + 1)
+            child = by_path.get(path)
+            if child is not None and child.id != former_ids[depth]:
+                continue  # a move has taken it to another child
+            child = child or self._facts.chain(path)[-1]  # if it is gone, its successor
             quota = quota_in(parent, child) if child.path == path and child.is_directory else child_quota(parent)
-            # This gives the child's former path, so that a renamed child has one source and not one per directory.
-            inner = directory.removeprefix(path)
-            found.append(_Child(path, quota, former_directory.removesuffix(inner) or former_directory))
+            found.append(_Child(path, quota, _ancestor_at(retained.path, depth)))
         return found
+
+
+def _ancestor_at(path: str, depth: int) -> str:
+    """Return the first ``depth`` segments of a path."""
+    return "/".join(path.split("/")[: depth + 1])
 
 
 def _weight(unit: str, inode: Inode) -> int:
@@ -166,7 +176,7 @@ class ChildPurge:
         self._has_reached_end = False
         self._totals: dict[str, Totals] = {}
         self._other_sources: dict[str, set[str]] = {}
-        """The directories outside a child below which some of its items are indexed."""
+        """The former paths of the children that have been moved."""
         self._exceeded: dict[str, None] = {}
         """The children to examine, in the order of their turns."""
         self._not_before: dict[str, float] = {}
@@ -215,7 +225,7 @@ class ChildPurge:
             async for item, inode, weight in self._scan.unoffered():
                 for child in await origins.of(item) if weight or not inode.is_directory else ():
                     totals = self._totals[child.path] = self._totals.get(child.path, NOTHING) + Totals(1, weight)
-                    if not paths.is_within(child.source, child.path):
+                    if child.source != child.path:
                         self._other_sources.setdefault(child.path, set()).add(child.source)
                     if _excess(totals, [child.quota]):
                         self._exceeded.setdefault(child.path)
