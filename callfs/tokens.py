@@ -69,7 +69,9 @@ class TokenLimits(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
                 return
         covered = f"the contents of {self.path}"
         if not self.path.endswith("/"):
-            covered = f"the single file {self.path}; the path of a token for a directory ends with a slash"
+            covered = f"the single file {self.path}"
+            if path != self.path or "list" in ops:
+                covered += "; the path of a token for a directory ends with a slash"
         allowed = ", ".join(self.ops) or "thumbnail"  # see without_download_claims
         raise PermissionDenied(
             f"this request needs {' or '.join(ops)} on {path}, but the token allows only {allowed} on {covered}"

@@ -3,6 +3,8 @@
 import json
 import re
 import struct
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -87,6 +89,30 @@ def test_every_front_end_limits_a_new_child(start_daemon):
     assert abs(size * total - MB) < size
     assert holder.request("GET", "/v1/child-usage/app/new").status == 403
     alice.close()
+
+
+def test_parallel_uploads_claim_the_quota_one_at_a_time(start_daemon):
+    node = start_daemon({"auth": {"key_secret": KEY_SECRET}, "server": {"workers": 2}})
+    node.client().stored("/app/f", b"")
+    run(node, f"callfs policy set /app --child-quota {MB}B")
+    token = sign(signing_key(node.client()), "/app/", max_size=MB)
+
+    def create(number):
+        return tus.create(Holder(node, token), 400_000, path=f"/app/eve/{number}").status
+
+    def declare(url):
+        return tus.add(Holder(node, token), url, 0, b"x", {"Upload-Length": "400000"}).status
+
+    def send(url):
+        return tus.add(Holder(node, token), url, 0, bytes(400_000)).status
+
+    def deferred(customer):
+        return [tus.begun(Holder(node, token), None, path=f"/app/{customer}/{number}") for number in range(16)]
+
+    with ThreadPoolExecutor(16) as threads:
+        assert Counter(threads.map(create, range(16))) == {201: 2, 507: 14}
+        assert Counter(threads.map(declare, deferred("bob"))) == {204: 2, 507: 14}
+        assert Counter(threads.map(send, deferred("dan"))) == {204: 2, 507: 14}
 
 
 def check_two_customers(admin, alice):

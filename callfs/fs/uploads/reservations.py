@@ -2,25 +2,47 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import asynccontextmanager, nullcontext, suppress
 
 from callfs.backends.interfaces import IPartialUpload
 from callfs.errors import MetadataUnavailable, PayloadTooLarge, QuotaExceeded
-from callfs.fs.context import FileContext
+from callfs.fs.context import FileContext, locked
 from callfs.fs.quotas import check_size
 from callfs.fs.uploads.errors import with_unfinished_uploads
 from callfs.fs.uploads.intake import Source, append_body
 from callfs.fs.uploads.plan import UploadPlan
 from callfs.fs.write.spec import ExpectedDigest
-from callfs.metadata.quotas import quotas_along
+from callfs.locks.interfaces import QUOTA_PREFIX
+from callfs.metadata.quotas import quotas_along, user_account
 from callfs.model import Principal
+from callfs.runtime.requesters import Requester
+
+
+@asynccontextmanager
+async def reservation_lock(
+    context: FileContext, principal: Principal, path: str, requester: Requester | None = None
+) -> AsyncIterator[None]:
+    """
+    Let an upload check and record its claim on the quotas while no other upload under the same quota does.
+
+    Only the innermost quota is locked, so that customers who share one further up do not wait for each other.
+    """
+    names = [] if principal.quota is None else [user_account(principal.user)]
+    with suppress(MetadataUnavailable):  # the check is then skipped too
+        chain = await context.metadata.get_chain(path) if path else ()
+        names += [part[-1].path for part, _ in quotas_along(chain, path)]
+    async with (
+        locked(context, f"{QUOTA_PREFIX}uploads {names[-1]}", requester=requester) if names else nullcontext()
+    ):
+        yield
 
 
 class Reservation:
     """
     One upload's claim on the quotas.
 
-    :param others: returns the plan and the received bytes of each other unfinished upload on this node.
+    :param others: returns the plan and the received or arriving bytes of each other unfinished upload on this node.
     """
 
     def __init__(
@@ -63,14 +85,26 @@ class Reservation:
                 raise
             raise with_unfinished_uploads(error) from None
 
-    async def append(self, content: IPartialUpload, body: Source, checksum: ExpectedDigest | None) -> None:
-        """Append a body to an upload whose length is not reserved, and stop once it cannot fit."""
-        offset = content.size
-        max_size = await self.check(offset + (body.declared_length or 0))
-        limit = self._plan.length if max_size is None else min(max_size, self._plan.length)
+    async def append(
+        self, content: IPartialUpload, body: Source, checksum: ExpectedDigest | None, claim: Callable[[int], None]
+    ) -> None:
+        """
+        Append a body to an upload whose length is not reserved, and stop once it cannot fit.
+
+        :param claim: records the size that the upload may reach with this body, and 0 at its end.
+        """
+        offset, declared = content.size, body.declared_length
+        async with reservation_lock(self._context, self._principal, self._plan.path):
+            max_size = await self.check(offset + (declared or 0))
+            limit = self._plan.length if max_size is None else min(max_size, self._plan.length)
+            # A key's stream of unknown length must not block its user's other uploads. A token has a maximum size.
+            if not self._plan.is_through_link and (declared is not None or self._principal.token is not None):
+                claim(limit if declared is None else offset + declared)
         try:
             await append_body(content, limit - offset, body, checksum)
         except PayloadTooLarge:
             if limit < self._plan.length:
                 await self.check(limit + 1)
             raise
+        finally:
+            claim(0)

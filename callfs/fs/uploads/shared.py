@@ -47,6 +47,7 @@ from callfs.fs.uploads.errors import (
 from callfs.fs.uploads.intake import Source as Body
 from callfs.fs.uploads.plan import Part, Progress, UploadPlan, with_length
 from callfs.fs.uploads.publish import account_of, admit_upload, check_still_stored, poll_publication
+from callfs.fs.uploads.reservations import reservation_lock
 from callfs.fs.uploads.superseded import superseded_ids
 from callfs.fs.uploads.takeover_lock import TakeoverLock
 from callfs.fs.write.pipeline import Write
@@ -128,13 +129,14 @@ class SharedUploads:
 
     async def create(self, principal: Principal, plan: UploadPlan) -> Progress:
         """Create an upload, provided that it could be published in the current state."""
-        try:
-            plan = await self._admit(principal, plan)
-        except QuotaExceeded:
-            if plan.is_final or not await self._remove_superseded(principal, plan):
-                raise
-            plan = await self._admit(principal, plan)
-        progress = _progress_of(await self._begin(principal, plan))
+        async with reservation_lock(self._context, principal, plan.path):
+            try:
+                plan = await self._admit(principal, plan)
+            except QuotaExceeded:
+                if plan.is_final or not await self._remove_superseded(principal, plan):
+                    raise
+                plan = await self._admit(principal, plan)
+            progress = _progress_of(await self._begin(principal, plan))
         return await self._complete(principal, progress.id) if progress.awaits_publication else progress
 
     async def _admit(self, principal: Principal, plan: UploadPlan) -> UploadPlan:

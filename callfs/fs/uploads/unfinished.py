@@ -54,16 +54,17 @@ from callfs.fs.uploads.publish import (
     publish_staged,
     to_local_blob,
 )
-from callfs.fs.uploads.reservations import Reservation
+from callfs.fs.uploads.reservations import Reservation, reservation_lock
 from callfs.fs.uploads.superseded import superseded_ids
 from callfs.fs.uploads.takeover_lock import TakeoverLock
 from callfs.fs.write.spec import ExpectedDigest
 from callfs.ids import with_key_number
 from callfs.metadata.buckets.multipart import RESULT_RETENTION_SECONDS, offset_mismatch
 from callfs.model import LocalPlacement, Principal
+from callfs.runtime import requesters
 from callfs.runtime.deferreds import Signal, returns_deferred
 from callfs.runtime.periodic_job import PeriodicJob
-from callfs.runtime.requesters import current_client, outliving
+from callfs.runtime.requesters import Requester, current_client, outliving
 from callfs.runtime.transfer_memory import SMALL_BYTES
 from callfs.storage.content.copy_blob import iter_chunks
 from callfs.storage.context import microseconds
@@ -95,6 +96,11 @@ class _Upload:
         self.stored: StoredFile | None = None
         self.error: CallFSError | None = None
         self.idle_timer: IDelayedCall | None = None
+        self.claimed_size = 0
+
+    def claim(self, size: int) -> None:
+        """Set the size that the body in progress may give an upload of unknown length."""
+        self.claimed_size = size
 
     @property
     def is_complete(self) -> bool:
@@ -309,17 +315,22 @@ class UnfinishedUploads:
         )
 
     async def _create_within_limits(self, principal: Principal, plan: UploadPlan) -> _Upload:
-        await self._reservation(principal, plan).check(0 if plan.deferred else plan.length)
-        context = self.context
-        upload_id = await context.new_blob_id(LocalPlacement(context.settings.instance_id))
-        uploader = Uploader.of(principal)
-        with self._counts.including(uploader) as count:
-            if count > (limit := uploader.limit(MAX_OPEN_UPLOADS)):
-                raise RateLimited(
-                    f"you have {limit} unfinished uploads on this node; finish or delete some first", 60
-                )
-            # Register the upload even if the client disconnects, or its reserved space would never be released.
-            return await context.background.shield(self._create(upload_id, plan))
+        # Register the upload even if the client disconnects, or its reserved space would never be released.
+        return await self.context.background.run(self._reserve_and_create(principal, plan, requesters.current()))
+
+    async def _reserve_and_create(
+        self, principal: Principal, plan: UploadPlan, requester: Requester | None
+    ) -> _Upload:
+        context, uploader = self.context, Uploader.of(principal)
+        async with reservation_lock(context, principal, plan.path, requester):
+            await self._reservation(principal, plan).check(0 if plan.deferred else plan.length)
+            upload_id = await context.new_blob_id(LocalPlacement(context.settings.instance_id))
+            with self._counts.including(uploader) as count:
+                if count > (limit := uploader.limit(MAX_OPEN_UPLOADS)):
+                    raise RateLimited(
+                        f"you have {limit} unfinished uploads on this node; finish or delete some first", 60
+                    )
+                return await self._create(upload_id, plan)
 
     async def peek(self, principal: Principal, upload_id: str) -> Progress:
         """Return the state of an upload or its result, without interrupting or publishing it."""
@@ -382,8 +393,9 @@ class UnfinishedUploads:
             if offset != stored_bytes:
                 raise offset_mismatch(stored_bytes)
             if length is not None and (plan := with_length(upload.plan, length, stored_bytes)) != upload.plan:
-                await self._reservation(principal, upload.plan).check(length)
-                await upload.change_plan(plan)
+                async with reservation_lock(self.context, principal, plan.path):
+                    await self._reservation(principal, upload.plan).check(length)
+                    await upload.change_plan(plan)
             if principal.key_id != upload.plan.last_key_id:
                 await upload.change_plan(msgspec.structs.replace(upload.plan, continued_by=principal.key_id or ""))
             remaining = upload.plan.length - stored_bytes
@@ -393,7 +405,8 @@ class UnfinishedUploads:
             may_wait = not is_relayed and size > SMALL_BYTES
             with await self.context.memory.reserve(current_client(principal), "upload", may_wait=may_wait):
                 if upload.plan.deferred or upload.plan.is_through_link:
-                    await self._reservation(principal, upload.plan).append(upload.content, body, checksum)
+                    reservation = self._reservation(principal, upload.plan)
+                    await reservation.append(upload.content, body, checksum, upload.claim)
                 else:
                     await append_body(upload.content, remaining, body, checksum)
             if not upload.is_complete or upload.plan.is_part:
@@ -438,7 +451,7 @@ class UnfinishedUploads:
         def others() -> Iterator[tuple[UploadPlan, int]]:
             for upload_id, each in self._open.items():
                 if each.plan is not plan and upload_id not in ignored_ids:
-                    yield each.plan, each.content.size
+                    yield each.plan, max(each.content.size, each.claimed_size)
 
         return Reservation(self.context, principal, plan, others)
 

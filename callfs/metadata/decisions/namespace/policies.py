@@ -41,7 +41,10 @@ def set_directory(command: SetDirectory, facts: Facts) -> Decision:
     is_delegated = bool(command.quota) and _manages_child_quota(command, facts)
     needs_admin = command.storage != NO_POLICY or command.unset or command.child_quota
     if not command.principal.is_admin and (needs_admin or (command.quota and not is_delegated)):
-        raise PermissionDenied("only administrators may change a storage policy or a quota")
+        refusal = "only administrators may change a storage policy or a quota"
+        if facts.rules >= 7 and not needs_admin:
+            refusal += ", except that manage on a directory with a child quota covers its subdirectories' quotas"
+        raise PermissionDenied(refusal)
     access = existing_entry(facts, command.path, command.principal)
     directory = access.inode
     if not directory.is_directory:
