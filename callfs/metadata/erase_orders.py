@@ -26,13 +26,15 @@ class EraseOrder(msgspec.Struct, frozen=True):
     """
     One node's share of an erase operation.
 
-    :param tags: the :func:`tag_of` of the erased path, or of the IDs of erased files.
+    :param tag: the :func:`tag_of` of the erased path.
     :param user: the only user whose uploads may be deleted, or ``None`` for all users.
+    :param with_thumbnails: whether the node also deletes all thumbnails whose files are gone.
     """
 
     serial: int
-    tags: frozenset[bytes]
+    tag: bytes
     user: str | None
+    with_thumbnails: bool
 
 
 ERASE_ORDERS = RecordKind("job/erase", EraseOrder)
@@ -46,9 +48,9 @@ def node_prefix(instance_id: str) -> str:
     return instance_id.encode().hex() + "/"
 
 
-def tag_of(path_or_id: str) -> bytes:
-    """Return the digest that stands for a path or an inode ID."""
-    return hashlib.sha256(path_or_id.encode()).digest()[:TAG_BYTES]
+def tag_of(path: str) -> bytes:
+    """Return the digest that stands for a path."""
+    return hashlib.sha256(path.encode()).digest()[:TAG_BYTES]
 
 
 def tags_along(path: str) -> list[bytes]:

@@ -168,7 +168,8 @@ def test_nothing_of_the_customer_stays_on_the_disk(node, app):
 
     assert (result.files, result.history_items, result.pending) == (3, 6, ())
     assert eve.on_disks(node) == set()
-    assert neighbor.on_disks(node) == set(neighbor.markers)
+    # The thumbnails of the neighbor's earlier avatar and destroyed picture are outdated too.
+    assert set(neighbor.markers) - neighbor.on_disks(node) == {"thumbnail avatar 5", "thumbnail destroyed 9"}
     assert_gone(app, EVE)
     assert not records_with(node, f"{EVE}/")
     assert not records_with(node, "job/erase/")
@@ -190,19 +191,27 @@ def test_the_history_of_a_directory_that_has_left(node, app, path, removal):
     app.files.write(f"{path}/other", b"other")
     if removal == "renamed":
         app.files.move(first, f"{path}/eve")
-        # Nothing connects the directory to a file that was destroyed under its former name.
-        eve.markers = {label: value for label, value in eve.markers.items() if "destroyed" not in label}
     app.files.remove(
         path if removal == "parent" else f"{path}/eve", recursive=True, permanent=removal == "permanent"
     )
-    if removal == "permanent":  # the same goes for a file that was moved in and then destroyed
-        eve.markers = {label: value for label, value in eve.markers.items() if "move" not in label}
+    if removal == "permanent":  # this version is in the history of its own directory again
+        del eve.markers["version from before a move"]
     assert app.files.erase(f"{path}/eve").pending == ()
     assert eve.on_disks(node) == set()
     assert not [key for key in records_with(node, "private-folder") if path.encode() in key]
     if removal == "parent":
         assert app.files.restore(path).is_partial
     assert app.files.read(f"{path}/other") == b"other"
+
+
+@pytest.mark.parametrize("arrival", ["move", "copy"])
+def test_the_thumbnail_of_a_file_that_came_from_elsewhere_and_was_destroyed(node, app, path, arrival):
+    eve = Customer(app, f"{path}/eve")
+    eve.picture("avatar", [node], f"{path}/incoming")
+    getattr(app.files, arrival)(f"{path}/incoming", f"{path}/eve/avatar")
+    app.files.remove(f"{path}/eve/avatar" if arrival == "move" else f"{path}/incoming", permanent=True)
+    assert "thumbnail avatar 1" in eve.on_disks(node)
+    assert (app.files.erase(eve.path).pending, eve.on_disks(node)) == ((), set())
 
 
 def test_what_was_moved_out_keeps_its_history(app, path):

@@ -27,13 +27,13 @@ def test_names_and_values_are_hidden_and_survive_a_restart(tmp_path):
         assert cache.get(NAME) == VALUE
 
 
-def test_tags_are_hidden_and_still_find_their_entries(tmp_path):
+def test_sources_are_hidden_and_survive_a_restart(tmp_path):
     with opened(tmp_path, KEYS[0]) as cache:
-        cache.put(NAME, VALUE, [b"eve's tag"])
-        cache.put("other", VALUE, [b"bob's tag"])
+        cache.put(NAME, VALUE, b"eve's file")
+        cache.put("other", VALUE, b"bob's file")
         assert files_with(b"eve's", tmp_path) == []
     with opened(tmp_path, KEYS[0]) as cache:
-        cache.remove_tagged([b"eve's tag"])
+        cache.remove([name for name, source in cache.sources("", 10) if source == b"eve's file"])
         assert (cache.get(NAME), cache.get("other")) == (None, VALUE)
 
 

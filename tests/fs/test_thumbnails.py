@@ -21,7 +21,6 @@ from callfs.fs.thumbnails.cache import FILE_NAME, MAX_MEMORY_BYTES, Cache
 from callfs.fs.thumbnails.service import Thumbnails, order_for
 from callfs.fs.thumbnails.types import Variant
 from callfs.fs.types import OpenFile
-from callfs.metadata.erase_orders import tag_of
 from callfs.model import Principal
 from callfs.runtime.deferreds import shielded
 from callfs.runtime.fair_queue import Queues
@@ -40,7 +39,7 @@ class TestGenerator(EngineCase):
         await super().setUp()
         self.opened, self.gate, self.signal = [], None, None
         self.decoder = decoder.Decoder(ThreadRunner(reactor, self.pool), reactor)
-        cache = Cache(None, 1 << 20, lambda _: 0)
+        self.cache = cache = Cache(None, 1 << 20, lambda _: 0)
         self.queue_clock = Clock()
         self.patch(generator, "MAX_QUEUED", 3)
         threads = SynchronousRunner(), ThreadPool(0, 1)
@@ -87,16 +86,27 @@ class TestGenerator(EngineCase):
         gate, self.gate = self.gate, None
         gate.callback(None)
 
-    async def test_a_thumbnail_that_is_erased_during_its_job_is_not_cached(self):
+    async def test_a_thumbnail_that_may_be_erased_during_its_job_is_not_cached(self):
         erased, other = await self.image("/eve/a"), await self.image("/eve2/a")
         await self.request(other)
         self.gate = Deferred()
         running = self.request(erased)
-        await self.generator.remove_tagged({tag_of("/eve")})
+        await deferLater(reactor, 0)  # the previous job releases its turn
+        await self.generator.remove_outdated(self.store.get_by_id)
         self.release()
         await running
         await gatherResults([self.request(erased), self.request(other)])
         assert self.opened == ["/eve2/a", "/eve/a", "/eve/a"]
+
+    async def test_only_thumbnails_of_existing_content_stay(self):
+        self.patch(generator, "_PAGE_SIZE", 2)
+        kept, replaced = await self.image("/kept"), await self.image("/replaced")
+        await gatherResults([self.request(kept), self.request(replaced)])
+        await self.image("/replaced")
+        self.cache.put("gone", b"", f"{'1' * 32} {kept.content_id}".encode())
+        self.cache.put("unknown", b"")
+        await self.generator.remove_outdated(self.store.get_by_id)
+        assert [name.partition("-")[0] for name, _ in self.cache.sources("", 10)] == [kept.content_id]
 
     async def test_order_of_work(self):
         """Identical requests share a job, abandoned jobs are dropped, and large sizes come first."""
@@ -234,18 +244,19 @@ class TestGenerator(EngineCase):
 
 
 class TestCache:
-    def test_erasing_also_removes_the_entries_of_an_earlier_release(self, tmp_path):
+    def test_the_entries_of_an_earlier_release_are_listed_and_removed_without_a_trace(self, tmp_path):
         with closing(Cache(tmp_path, 1 << 20, lambda _: 0)) as cache:
             cache.put("older", b"older content")
         with closing(sqlite3.connect(tmp_path / FILE_NAME)) as database:
-            database.execute("DROP TABLE tags")
+            database.execute("DROP TABLE sources")
         with closing(Cache(tmp_path, 1 << 20, lambda _: 0)) as cache:
-            cache.put("erased", b"erased content", [b"home", b"eve"])
-            cache.put("kept", b"kept", [b"home", b"bob"])
-            cache.remove_tagged([b"eve"])
+            cache.put("erased", b"erased content", b"eve")
+            cache.put("kept", b"kept", b"bob")
+            assert cache.sources("", 10) == [("erased", b"eve"), ("kept", b"bob"), ("older", None)]
+            cache.remove(["erased", "older"])
             assert cache.get("kept") == b"kept"
             assert not [each for each in tmp_path.iterdir() if b" content" in each.read_bytes()]
-        Cache(tmp_path, 0, lambda _: 0).remove_tagged([b"bob"])  # a disabled cache can have a file from before
+        assert Cache(tmp_path, 0, lambda _: 0).sources("", 10) == []  # a disabled cache can have a file from before
         assert not list(tmp_path.iterdir())
 
     @pytest.fixture

@@ -11,7 +11,7 @@ from callfs.jobs.backup_lease import renew_lease
 from callfs.jobs.erase.operation import RESPONSE_SECONDS, Eraser, Obstacle
 from callfs.jobs.erase.orders import INTERVAL_SECONDS, EraseOrders, issue_orders
 from callfs.metadata.commands import ForgetInstance, RegisterInstance, WriteRecords
-from callfs.metadata.erase_orders import ERASE_ORDERS, tag_of
+from callfs.metadata.erase_orders import ERASE_ORDERS
 from callfs.metadata.features import Feature
 from callfs.metadata.history.policy import HistoryPolicy
 from callfs.metadata.records import EXPORTED_RANGES, SetRecord
@@ -31,7 +31,8 @@ class TestErase(EngineCase):
         self.filesystem = self.make_filesystem(upload_store=self.local.partial_uploads, metrics=Metrics())
         self.context, self.uploads = self.filesystem.context, self.filesystem.uploads
         self.clock.watch(self.local.partial_uploads)
-        self.orders = EraseOrders(self.context, self.uploads, caches=[])
+        self.clean_cache = Mock(side_effect=lambda: succeed(None))
+        self.orders = EraseOrders(self.context, self.uploads, self.clean_cache)
         forwarder = Mock(forward=lambda *_: fail(PeerUnavailable("it is down")))
         self.eraser = Eraser(self.context, self.orders, forwarder, lambda _: succeed(float("inf")))
         for service in (self.orders, self.eraser):
@@ -56,7 +57,7 @@ class TestErase(EngineCase):
         await self.orders.job.run()
         await self.begin_upload("/eve/earlier")
         self.clock.rightNow -= 3600
-        await issue_orders(self.context, [tag_of("/eve")], None)
+        await issue_orders(self.context, "/eve", None, with_thumbnails=False)
         [order] = await ERASE_ORDERS.read_page(self.store)
         self.clock.rightNow -= 3600
         later = await self.begin_upload("/eve/later")
@@ -74,11 +75,18 @@ class TestErase(EngineCase):
         )
         for _ in range(2):
             assert [each.node for each in (await self.erase()).pending] == ["absent"]
-        [order] = await ERASE_ORDERS.read_page(self.store)
-        assert b"/eve" not in order.data
+        assert [b"/eve" in order.data for order in await ERASE_ORDERS.read_page(self.store)] == [False, False]
         await self.store.apply(ForgetInstance(at=self.now(), instance_id="absent"))
         await self.advance(INTERVAL_SECONDS)
         assert await ERASE_ORDERS.read_page(self.store) == []
+
+    async def test_one_pass_over_the_thumbnails_serves_all_waiting_orders(self):
+        await self.erase()
+        assert self.clean_cache.call_count == 1
+        for name in "abc":
+            await issue_orders(self.context, f"/{name}", None, with_thumbnails=True)
+        await self.orders.job.run()
+        assert (self.clean_cache.call_count, await ERASE_ORDERS.read_page(self.store)) == (2, [])
 
     async def test_blobs_that_wait_are_pending_also_for_a_repeat(self):
         await self.put("/eve/file")

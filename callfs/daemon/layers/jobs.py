@@ -272,7 +272,8 @@ def _add_erase_jobs(
     files: Files,
     holds: BucketHolds,
 ) -> Eraser:
-    orders = EraseOrders(storage, files.filesystem.uploads, caches=[files.thumbnail_generator.remove_tagged])
+    clean_cache = partial(files.thumbnail_generator.remove_outdated, storage.metadata.get_by_id)
+    orders = EraseOrders(storage, files.filesystem.uploads, clean_cache)
     jobs.add("the erase orders", orders)
     forwarder = PeerRequestForwarder(adapters.peer_clients.peers, config.server.file_op_timeout)
     eraser = Eraser(files.filesystem.context, orders, forwarder, holds.held_from)

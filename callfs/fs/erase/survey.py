@@ -24,7 +24,7 @@ from callfs.metadata.buckets.versioning import (
 from callfs.metadata.decisions.tree.write_locks import locked_error
 from callfs.metadata.features import Feature, require
 from callfs.metadata.history.access import access_to_item
-from callfs.metadata.history.items import Kind, index_name, retained_of
+from callfs.metadata.history.items import Kind, index_name
 from callfs.metadata.history.lineage import ARRIVALS, known_paths
 from callfs.metadata.history.policy import firm_keep
 from callfs.metadata.history.traces import Trace
@@ -51,7 +51,6 @@ class Survey:
     :param directories: the live directories in a bucket with S3 versions, children first.
     :param items: the hidden paths of the history's items below the path, in an order in which they can be purged.
     :param own_items: those of the items at the path itself.
-    :param file_ids: the IDs of all those files, including the IDs that earlier versions had.
     :param has_hidden: whether there is further history that the principal cannot see.
     """
 
@@ -63,7 +62,6 @@ class Survey:
     directories: list[str] = field(default_factory=list)
     items: list[str] = field(default_factory=list)
     own_items: list[str] = field(default_factory=list)
-    file_ids: set[str] = field(default_factory=set)
     has_hidden: bool = False
 
     @property
@@ -170,7 +168,6 @@ async def _add_versions(context: FileContext, principal: Principal, path: str, f
         # The record lacks the locks that were set after the version became noncurrent.
         if version.file is not None and (file := await metadata.get(version.item_path)) is not None:
             _check_no_object_lock(file, path, context.earliest())
-            found.file_ids.add(retained_of(file).file_id)
         found.versions.append((version.path, version.id))
 
 
@@ -179,7 +176,6 @@ async def _add_live(context: FileContext, top: Inode, found: Survey) -> None:
     async for inode in _tree(context.metadata, top):
         if not inode.is_directory:
             found.files += 1
-            found.file_ids.add(inode.id)
         if found.is_versioned and inode.is_directory:
             found.directories.append(inode.path)
         elif found.is_versioned:
@@ -202,8 +198,6 @@ async def _add_history(context: FileContext, principal: Principal, path: str, fo
         if item.is_firm and item.retained.expires_at > context.earliest():
             raise Conflict(f"{path} has history under firm retention, so it can't be erased until that expires")
         (found.own_items if item.place.path == path else found.items).append(item.hidden_path)
-        found.file_ids.add(item.retained.file_id if item.is_top else item.inode.id)
-        found.file_ids |= {each.id async for each in _tree(metadata, item.inode) if not each.is_directory}
 
 
 async def _admit(metadata: IMetadataStore, principal: Principal, path: str, item: FoundItem, found: Survey) -> bool:

@@ -7,8 +7,8 @@ thread-safe.
 While the disks are encrypted, each value is a message that is bound to its name. The database's ``user_version`` is
 the key number, and a database with another number is replaced.
 
-Each entry has *tags*, by which it is found when its file is erased. An entry without any, such as one from an
-earlier release, may belong to any file.
+Each entry notes its *source*, so that it can be deleted once its file is gone. An entry without one, such as one
+from an earlier release, may belong to any file.
 """
 
 from __future__ import annotations
@@ -46,12 +46,9 @@ PRAGMA synchronous = NORMAL;
 PRAGMA secure_delete = ON;
 CREATE TABLE IF NOT EXISTS entries (key TEXT PRIMARY KEY, value BLOB NOT NULL);
 CREATE TABLE IF NOT EXISTS uses (position INTEGER PRIMARY KEY, key TEXT NOT NULL UNIQUE);
-CREATE TABLE IF NOT EXISTS tags (key TEXT NOT NULL, tag BLOB NOT NULL, PRIMARY KEY (key, tag)) WITHOUT ROWID;
-CREATE INDEX IF NOT EXISTS keys_by_tag ON tags (tag);
-INSERT INTO tags SELECT key, x'' FROM uses WHERE key NOT IN (SELECT key FROM tags);
+CREATE TABLE IF NOT EXISTS sources (key TEXT PRIMARY KEY, source BLOB NOT NULL) WITHOUT ROWID;
 """
-_ANY_FILE = b""
-"""The tag of an entry that has no others."""
+_SOURCES = "SELECT key, source FROM uses LEFT JOIN sources USING (key) WHERE key > ? ORDER BY key LIMIT ?"
 _TOUCH = "INSERT OR REPLACE INTO uses (key) VALUES (?)"
 _OLDEST = "SELECT key FROM uses ORDER BY position LIMIT 1"
 _USED_BYTES = """SELECT (page_count - freelist_count) * page_size
@@ -89,26 +86,21 @@ class Cache:
                 return None
             if self._has_space():
                 connection.execute(_TOUCH, (name,))
-            if self._key is None:
-                return bytes(row[0])
-            try:
-                return decrypt(self._key, context_of("thumbnail", key), row[0])
-            except MessageDamaged:
-                return None
+            return self._decrypted(context_of("thumbnail", key), row[0])
 
         return self._in_transaction(read)
 
-    def put(self, key: str, value: bytes, tags: Collection[bytes] = ()) -> None:
+    def put(self, key: str, value: bytes, source: bytes = b"") -> None:
         """Store a value, unless the disk is short of space."""
 
         def write(connection: sqlite3.Connection) -> None:
             if self._has_space():
                 name = self._name(key)
-                stored = value if self._key is None else encrypt(self._key, context_of("thumbnail", key), value)
+                stored = self._encrypted(context_of("thumbnail", key), value)
                 connection.execute("INSERT OR REPLACE INTO entries VALUES (?, ?)", (name, stored))
                 connection.execute(_TOUCH, (name,))
-                rows = [(name, tag) for tag in [self._stored_tag(each) for each in tags] or [_ANY_FILE]]
-                connection.executemany("INSERT OR IGNORE INTO tags VALUES (?, ?)", rows)
+                stored = self._encrypted(context_of("thumbnail-source", name), source)
+                connection.execute("INSERT OR REPLACE INTO sources VALUES (?, ?)", (name, stored))
             while connection.execute(_USED_BYTES).fetchone()[0] > self._max_bytes:
                 if (oldest := connection.execute(_OLDEST).fetchone()) is None:
                     break
@@ -117,31 +109,56 @@ class Cache:
 
         self._in_transaction(write)
 
-    def remove_tagged(self, tags: Collection[bytes]) -> None:
+    def sources(self, after_name: str, limit: int) -> list[tuple[str, bytes | None]]:
         """
-        Delete the entries that have one of some tags or none at all, and leave no copy of them in the files.
+        Return a page of the entries' names, in order, each with its source if that is known.
 
+        :raises OSError: the database can be neither read nor deleted.
+        """
+
+        def read(connection: sqlite3.Connection) -> list[tuple[str, bytes | None]]:
+            return [
+                (name, stored and self._decrypted(context_of("thumbnail-source", name), stored))
+                for name, stored in connection.execute(_SOURCES, (after_name, limit))
+            ]
+
+        return self._work_or_delete(read) or []
+
+    def remove(self, names: Collection[str]) -> None:
+        """
+        Delete some entries, and leave no copy of them or of evicted ones in the files.
+
+        :param names: names that :meth:`sources` has returned.
         :raises OSError: the database can be neither changed nor deleted.
         """
 
-        def remove(connection: sqlite3.Connection) -> bool:
-            for tag in (_ANY_FILE, *map(self._stored_tag, tags)):
-                for (name,) in connection.execute("SELECT key FROM tags WHERE tag = ?", (tag,)).fetchall():
-                    _delete_entry(connection, name)
+        def remove(connection: sqlite3.Connection) -> bool | None:
+            for name in names:
+                _delete_entry(connection, name)
             connection.commit()
             is_busy, _, _ = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
-            return not is_busy
+            return None if is_busy else True
 
-        if (self._path is None or self._path.exists()) and self._in_transaction(remove):
-            return
+        self._work_or_delete(remove)
+
+    def _work_or_delete(self, work: Callable[[sqlite3.Connection], T | None]) -> T | None:
+        """Return the result of some work. Without a result, delete the database, or fail if it remains."""
+        if (self._path is None or self._path.exists()) and (result := self._in_transaction(work)) is not None:
+            return result
         with self._lock:  # the cache is disabled, missing or failing
             self._disconnect()
             for suffix in ("-wal", "") if self._path else ():
                 Path(f"{self._path}{suffix}").unlink(missing_ok=True)
+        return None
 
-    def _stored_tag(self, tag: bytes) -> bytes:
-        """Return a tag as it is stored. Short ones save space, and a collision only costs a thumbnail."""
-        return (tag if self._key is None else hmac.digest(self._key.naming_key, b"tag " + tag, "sha256"))[:8]
+    def _encrypted(self, context: bytes, value: bytes) -> bytes:
+        return value if self._key is None else encrypt(self._key, context, value)
+
+    def _decrypted(self, context: bytes, stored: bytes) -> bytes | None:
+        try:
+            return stored if self._key is None else decrypt(self._key, context, stored)
+        except MessageDamaged:
+            return None
 
     def discard_outdated(self) -> None:
         """Delete the database if it was written under another key, even if the cache is disabled."""
@@ -230,7 +247,7 @@ class Cache:
 def _delete_entry(connection: sqlite3.Connection, name: str) -> None:
     connection.execute("DELETE FROM entries WHERE key = ?", (name,))
     connection.execute("DELETE FROM uses WHERE key = ?", (name,))
-    connection.execute("DELETE FROM tags WHERE key = ?", (name,))
+    connection.execute("DELETE FROM sources WHERE key = ?", (name,))
 
 
 def _number(key: Key | None) -> int:

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
+from typing import TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredList, DeferredQueue
 from twisted.logger import Logger
 from twisted.python.threadpool import ThreadPool
 
-from callfs import paths
 from callfs.backends.interfaces import prepare_read
 from callfs.encryption.keys import Key
 from callfs.errors import CallFSError, ContentLost, ServerBusy, ServiceUnavailable
@@ -18,12 +18,15 @@ from callfs.fs.thumbnails.cache import Cache
 from callfs.fs.thumbnails.decoder import Decoder
 from callfs.fs.thumbnails.types import LARGE, NoThumbnail, Order, Result, Thumbnail, decode_result, encode
 from callfs.fs.types import OpenFile
-from callfs.metadata.erase_orders import tag_of, tags_along
+from callfs.model import Inode
 from callfs.runtime import requesters
 from callfs.runtime.deferreds import Mutex, returns_deferred
 from callfs.runtime.fair_queue import FairQueue, Queues, Turn
+from callfs.runtime.in_flight import filter_in_order
 from callfs.runtime.requesters import Client, Requester
 from callfs.runtime.threads import JobRunner
+
+T = TypeVar("T")
 
 MAX_QUEUED = 250
 """The number of one client's requests that may wait for small thumbnails, and again for large ones."""
@@ -34,6 +37,7 @@ _STALLED_SECONDS = 0.2
 _JOB_COST = 64
 """The cost of a job that needs a decoder. A stalled job costs 1, which also limits the number of those."""
 _MAX_STARTED_PER_CLIENT = 16
+_PAGE_SIZE = 500
 
 _log = Logger()
 
@@ -44,8 +48,7 @@ class _Job:
     An order and the requests that wait for it. A job without waiters is dropped unless it has started.
 
     :param waiters: the result of each request, and its wait for a turn. The first turn starts the job for all.
-    :param tags: the tags of the result in the cache, once the file is open.
-    :param erased: the tags that were erased during the job. A result with one of them is not cached.
+    :param is_cacheable: false if the file may have been erased since the job opened it.
     """
 
     order: Order
@@ -53,13 +56,7 @@ class _Job:
     turn: Turn | None = None
     task: Deferred[None] | None = None
     has_decoder: bool = False
-    tags: Sequence[bytes] = ()
-    erased: list[Collection[bytes]] = field(default_factory=list)
-
-    @property
-    def is_erased(self) -> bool:
-        """Whether the file may have been erased during the job."""
-        return any(not self.tags or any(tag in tags for tag in self.tags) for tags in self.erased)
+    is_cacheable: bool = True
 
 
 @dataclass(frozen=True)
@@ -140,23 +137,41 @@ class Generator:
                 job.waiters[waiter] = queuing
         return await waiter
 
-    async def remove_tagged(self, tags: Collection[bytes]) -> None:
+    async def remove_outdated(self, find_file: Callable[[str], Awaitable[Inode | None]]) -> None:
         """
-        Delete the thumbnails of erased files, including those that are being generated.
+        Delete the thumbnails whose file is gone or has other content. This takes one lookup for each cached one.
 
-        :param tags: see :mod:`callfs.metadata.erase_orders`.
-        :raises callfs.errors.CallFSError: the thumbnails may still exist.
+        A path cannot identify them, because a file may have been moved or copied before it was destroyed.
+
+        :param find_file: returns the inode with an ID.
+        :raises callfs.errors.CallFSError: such thumbnails may still exist.
         """
-        if self._pool.joined:
-            raise ServiceUnavailable("the node is stopping")
-        if not self._pool.started:
-            self._pool.start()
+
+        async def is_outdated(entry: tuple[str, bytes | None]) -> bool:
+            inode_id, _, content_id = (entry[1] or b"").decode().partition(" ")
+            file = await find_file(inode_id) if inode_id else None
+            return file is None or file.content_id != content_id
+
         for job in self._jobs.values():
-            job.erased.append(tags)
+            if job.turn is not None:
+                job.is_cacheable = False
+        after_name = ""
+        while page := await self._use_cache_or_fail(self._cache.sources, after_name, _PAGE_SIZE):
+            if names := [name for name, _ in await filter_in_order(page, is_outdated)]:
+                await self._use_cache_or_fail(self._cache.remove, names)
+            after_name = page[-1][0]
+        await self._use_cache_or_fail(self._cache.remove, [])  # the write-ahead log can have evicted entries
+
+    async def _use_cache_or_fail(self, method: Callable[..., T], *args: object) -> T:
+        """Call a method of the cache under the current key, after the results that are on their way into it."""
         async with self._changing:
             self._cache.encryption_key = await self._disk_key()
+            if self._pool.joined:
+                raise ServiceUnavailable("the node is stopping")
+            if not self._pool.started:
+                self._pool.start()
             try:
-                await self._threads.run(self._cache.remove_tagged, tags)
+                return await self._threads.run(method, *args)
             except OSError as error:
                 raise ServiceUnavailable(f"the thumbnail cache can't be changed: {error.strerror}") from error
 
@@ -222,8 +237,9 @@ class Generator:
             encoded = encode(result)
             if isinstance(result, Thumbnail) or result.kind == "unsupported":
                 async with self._changing:
-                    if not job.is_erased:
-                        await self._use_cache(self._cache.put, job.order.key, encoded, job.tags)
+                    if job.is_cacheable:
+                        source = f"{job.order.inode_id} {job.order.content_id}".encode()
+                        await self._use_cache(self._cache.put, job.order.key, encoded, source)
             del self._jobs[job.order.key]
             while job.waiters:
                 del job.waiters[waiter := next(iter(job.waiters))]
@@ -248,8 +264,6 @@ class Generator:
             try:
                 opened = await self._open_file(job.order.inode_id)
                 cleanup.callback(opened.reader.close)
-                if paths.is_reachable(opened.inode.path):
-                    job.tags = [tag_of(opened.inode.id), *tags_along(opened.inode.path)]
                 if opened.inode.content_id != job.order.content_id:
                     return NoThumbnail("unavailable", "the file has just been replaced; retry")
                 await prepare_read(opened.reader, 0, opened.inode.size)

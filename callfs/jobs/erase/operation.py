@@ -169,19 +169,15 @@ class Eraser(Service):
     async def _erase(self, run: _Run) -> None:
         context, principal, path = self._context, run.principal, run.path
         found = await survey(context, principal, path)
-        user, ordered = found.upload_user, set[str]()
+        user = found.upload_user
 
         # The uploads end first, so that none of them completes after the files are gone.
-        await issue_orders(context, [tag_of(path)], user)
+        await issue_orders(context, path, user, with_thumbnails=False)
         context.failpoint("erase_ordered")
         await abort_uploads(context, path, user)
         await self._await_nodes(run, garbage_due_at=None)
 
         for _ in range(_MAX_ROUNDS):
-            # A thumbnail may be from before its file was moved here. Its file's ID is unknown after this round.
-            if file_ids := sorted(found.file_ids - ordered):
-                await issue_orders(context, [tag_of(each) for each in file_ids], user)
-                ordered.update(file_ids)
             if found.versions:
                 await delete_versions(context, principal, found)
             else:
@@ -190,8 +186,7 @@ class Eraser(Service):
             if (found := await survey(context, principal, path)).is_empty:
                 break
 
-        # Thumbnails could be generated until now.
-        await issue_orders(context, [tag_of(path)], user)
+        await issue_orders(context, path, user, with_thumbnails=True)
         await take_apart_removed_trees(context)
         destroyed_at = context.now()
         nodes = await self._await_nodes(run, destroyed_at)

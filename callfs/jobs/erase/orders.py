@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -12,33 +12,27 @@ from callfs.fs.uploads.plan import UploadPlan
 from callfs.fs.uploads.unfinished import UnfinishedUploads
 from callfs.jobs.services import new_job
 from callfs.metadata.commands import WriteRecords
-from callfs.metadata.erase_orders import ERASE_ORDERS, ERASE_SERIAL, EraseOrder, node_prefix, tags_along
-from callfs.metadata.records import DropRecords, SetRecord, prefix_range
+from callfs.metadata.erase_orders import ERASE_ORDERS, ERASE_SERIAL, EraseOrder, node_prefix, tag_of, tags_along
+from callfs.metadata.records import DropRecords, SetRecord, Stored, prefix_range
 from callfs.runtime.periodic_job import PeriodicService
 from callfs.storage.context import StorageContext
 
 INTERVAL_SECONDS = 60.0
 """How often a node looks for the orders of which it was not notified."""
 
-_TAGS_PER_ORDER = 2000
-"""This keeps an order well below the size limit of a record."""
+_PAGE_SIZE = 1000
 _LOCK = "erase orders"
 
-Cache = Callable[[Collection[bytes]], Awaitable[None]]
-"""A function that deletes a node's cached content with any of some tags, and fails unless it has."""
 
-
-async def issue_orders(context: StorageContext, tags: Sequence[bytes], user: str | None) -> None:
-    """Order all registered nodes to delete what has one of some tags. This replaces an order for the same tags."""
+async def issue_orders(context: StorageContext, path: str, user: str | None, with_thumbnails: bool) -> None:
+    """Give all registered nodes an order for a path. It replaces an earlier one with the same arguments."""
     metadata, now = context.metadata, context.now()
     serial = await ERASE_SERIAL.change(metadata, now, lambda latest: max(latest + 1, now))
-    nodes = await _node_ids(context)
-    for start in range(0, len(tags), _TAGS_PER_ORDER):
-        some = tags[start : start + _TAGS_PER_ORDER]
-        name = hashlib.sha256(b"".join(some) + (user or "").encode()).hexdigest()[:32]
-        for node in nodes:
-            writes = ERASE_ORDERS.put(node_prefix(node) + name, EraseOrder(serial, frozenset(some), user))
-            await metadata.apply(WriteRecords(at=now, lock=_LOCK, writes=writes))
+    order = EraseOrder(serial, tag_of(path), user, with_thumbnails)
+    name = hashlib.sha256(order.tag + bytes([with_thumbnails]) + (user or "").encode()).hexdigest()[:32]
+    for node in await _node_ids(context):
+        writes = ERASE_ORDERS.put(node_prefix(node) + name, order)
+        await metadata.apply(WriteRecords(at=now, lock=_LOCK, writes=writes))
 
 
 async def nodes_with_orders(context: StorageContext, serial: int, tag: bytes) -> list[str]:
@@ -46,7 +40,7 @@ async def nodes_with_orders(context: StorageContext, serial: int, tag: bytes) ->
 
     async def has_order(node: str) -> bool:
         async for order in ERASE_ORDERS.read_all(context.metadata, node_prefix(node)):
-            if order.value.serial <= serial or tag in order.value.tags:
+            if order.value.serial <= serial or order.value.tag == tag:
                 return True
         return False
 
@@ -61,14 +55,16 @@ class EraseOrders(PeriodicService):
     """
     The job that carries out this node's orders. The holder of the maintenance lease drops those of forgotten nodes.
 
-    :param caches: this node's caches of content.
+    :param clean_cache: deletes this node's thumbnails whose files are gone, and fails unless it has.
     """
 
-    def __init__(self, context: StorageContext, uploads: UnfinishedUploads, caches: Sequence[Cache]) -> None:
+    def __init__(
+        self, context: StorageContext, uploads: UnfinishedUploads, clean_cache: Callable[[], Awaitable[None]]
+    ) -> None:
         super().__init__(new_job(context, "janitor", "erase_orders", "janitor_failed", self._run, INTERVAL_SECONDS))
         self._context = context
         self._uploads = uploads
-        self._caches = caches
+        self._clean_cache = clean_cache
         self._prefix = node_prefix(context.settings.instance_id)
 
     async def _run(self) -> None:
@@ -80,22 +76,33 @@ class EraseOrders(PeriodicService):
 
     async def _carry_out(self) -> None:
         """Carry out this node's orders. One that fails stays for the next run, and its error is raised last."""
-        errors = []
-        async for order in ERASE_ORDERS.read_all(self._context.metadata, self._prefix):
-            if self.job.should_stop():
-                return
-            try:
-                for remove in self._caches:
-                    await remove(order.value.tags)
-                await self._uploads.remove_matching(partial(_is_covered, order.value))
-            except CallFSError as error:
-                errors.append(error)
-                continue
-            self._context.failpoint("erase_order_done")
-            with suppress(Conflict):  # a newer order has replaced it
-                await self._write(order.delete())
+        errors, after = list[CallFSError](), None
+        while page := await ERASE_ORDERS.read_page(self._context.metadata, self._prefix, after, _PAGE_SIZE):
+            after, awaiting_cache = page[-1].name, []
+            for order in page:
+                if self.job.should_stop():
+                    return
+                try:
+                    await self._uploads.remove_matching(partial(_is_covered, order.value))
+                except CallFSError as error:
+                    errors.append(error)
+                    continue
+                if order.value.with_thumbnails:
+                    awaiting_cache.append(order)
+                else:
+                    await self._complete(order)
+            # One pass over the cache serves all orders that were read before it.
+            if any(order.value.with_thumbnails for order in page):
+                await self._clean_cache()
+            for order in awaiting_cache:
+                await self._complete(order)
         if errors:
             raise errors[0]
+
+    async def _complete(self, order: Stored[EraseOrder]) -> None:
+        self._context.failpoint("erase_order_done")
+        with suppress(Conflict):  # a newer order has replaced it
+            await self._write(order.delete())
 
     async def _drop_forgotten(self, groups: Sequence[str]) -> None:
         """:param groups: the prefixes of the orders, read before the nodes so that a new node is known."""
@@ -112,4 +119,4 @@ def _is_covered(order: EraseOrder, plan: UploadPlan) -> bool:
     """Return whether an order deletes an upload."""
     if plan.erase_serial >= order.serial or order.user not in (None, plan.user):
         return False
-    return not order.tags.isdisjoint(tags_along(plan.target))
+    return order.tag in tags_along(plan.target)
