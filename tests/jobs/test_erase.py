@@ -3,6 +3,7 @@
 from unittest.mock import Mock
 
 from twisted.internet.defer import fail, succeed
+from twisted.internet.task import deferLater
 
 from callfs.errors import PeerUnavailable, ServiceUnavailable
 from callfs.fs.policies import PolicyChange
@@ -31,7 +32,7 @@ class TestErase(EngineCase):
         self.filesystem = self.make_filesystem(upload_store=self.local.partial_uploads, metrics=Metrics())
         self.context, self.uploads = self.filesystem.context, self.filesystem.uploads
         self.clock.watch(self.local.partial_uploads)
-        self.clean_cache = Mock(side_effect=lambda: succeed(None))
+        self.clean_cache = Mock(side_effect=lambda _: succeed(None))
         self.orders = EraseOrders(self.context, self.uploads, self.clean_cache)
         forwarder = Mock(forward=lambda *_: fail(PeerUnavailable("it is down")))
         self.eraser = Eraser(self.context, self.orders, forwarder, lambda _: succeed(float("inf")))
@@ -87,6 +88,22 @@ class TestErase(EngineCase):
             await issue_orders(self.context, f"/{name}", None, with_thumbnails=True)
         await self.orders.job.run()
         assert (self.clean_cache.call_count, await ERASE_ORDERS.read_page(self.store)) == (2, [])
+
+    async def test_a_node_with_a_large_cache_is_awaited(self):
+        self.clean_cache.side_effect = lambda *_: deferLater(self.clock, 8)
+        assert (await self.erase()).pending == []
+
+    async def test_a_shutdown_interrupts_the_pass_over_a_large_cache(self):
+        async def clean_cache(find_file):
+            while True:
+                await find_file("1" * 32)
+                await deferLater(self.clock, 1)
+
+        self.clean_cache.side_effect = clean_cache
+        await issue_orders(self.context, "/eve", None, with_thumbnails=True)
+        await self.advance(INTERVAL_SECONDS)
+        await self.finished(self.orders.job.stop())
+        assert len(await ERASE_ORDERS.read_page(self.store)) == 1
 
     async def test_blobs_that_wait_are_pending_also_for_a_repeat(self):
         await self.put("/eve/file")

@@ -272,8 +272,7 @@ def _add_erase_jobs(
     files: Files,
     holds: BucketHolds,
 ) -> Eraser:
-    clean_cache = partial(files.thumbnail_generator.remove_outdated, storage.metadata.get_by_id)
-    orders = EraseOrders(storage, files.filesystem.uploads, clean_cache)
+    orders = EraseOrders(storage, files.filesystem.uploads, files.thumbnail_generator.remove_outdated)
     jobs.add("the erase orders", orders)
     forwarder = PeerRequestForwarder(adapters.peer_clients.peers, config.server.file_op_timeout)
     eraser = Eraser(files.filesystem.context, orders, forwarder, holds.held_from)

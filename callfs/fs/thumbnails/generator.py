@@ -27,6 +27,8 @@ from callfs.runtime.requesters import Client, Requester
 from callfs.runtime.threads import JobRunner
 
 T = TypeVar("T")
+FindFile = Callable[[str], Awaitable[Inode | None]]
+"""A function that returns the inode with an ID."""
 
 MAX_QUEUED = 250
 """The number of one client's requests that may wait for small thumbnails, and again for large ones."""
@@ -137,13 +139,12 @@ class Generator:
                 job.waiters[waiter] = queuing
         return await waiter
 
-    async def remove_outdated(self, find_file: Callable[[str], Awaitable[Inode | None]]) -> None:
+    async def remove_outdated(self, find_file: FindFile) -> None:
         """
         Delete the thumbnails whose file is gone or has other content. This takes one lookup for each cached one.
 
         A path cannot identify them, because a file may have been moved or copied before it was destroyed.
 
-        :param find_file: returns the inode with an ID.
         :raises callfs.errors.CallFSError: such thumbnails may still exist.
         """
 

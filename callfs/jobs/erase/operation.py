@@ -38,6 +38,8 @@ RESPONSE_SECONDS = 20.0
 """The time after which a request is answered although its operation continues."""
 _NODE_SECONDS = 5.0
 """The time for which the nodes are awaited before the files are destroyed, and again afterwards."""
+_THUMBNAIL_SECONDS = 60.0
+"""The longer time for a node that answers, but still has an order. It may be checking a large cache."""
 _MIN_POLL_SECONDS, _MAX_POLL_SECONDS = 1.5 * TRIGGER_DELAY_SECONDS, 0.5
 _MAX_ROUNDS = 4
 """A bucket with S3 versions needs two rounds of destruction. Further ones catch what has arrived meanwhile."""
@@ -203,9 +205,11 @@ class Eraser(Service):
         """
         context = self._context
         serial = await ERASE_SERIAL.read(context.metadata)
-        deadline, pause_seconds = context.clock.seconds() + _NODE_SECONDS, _MIN_POLL_SECONDS
+        began_seconds, pause_seconds = context.clock.seconds(), _MIN_POLL_SECONDS
         while True:
             nodes, awaits_bucket = set(await nodes_with_orders(context, serial, tag_of(run.path))), False
+            may_check_thumbnails = garbage_due_at is not None and bool(nodes - run.unreachable)
+            deadline = began_seconds + (_THUMBNAIL_SECONDS if may_check_thumbnails else _NODE_SECONDS)
             if garbage_due_at is not None and not await BACKUP_LEASES.read_page(context.metadata):
                 nodes |= await self._nodes_with_garbage(garbage_due_at)
                 awaits_bucket = await self._has_objects(garbage_due_at) and not await self._are_objects_held()

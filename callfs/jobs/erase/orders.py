@@ -7,13 +7,15 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
-from callfs.errors import CallFSError, Conflict
+from callfs.errors import CallFSError, Conflict, ServiceUnavailable
+from callfs.fs.thumbnails.generator import FindFile
 from callfs.fs.uploads.plan import UploadPlan
 from callfs.fs.uploads.unfinished import UnfinishedUploads
 from callfs.jobs.services import new_job
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.erase_orders import ERASE_ORDERS, ERASE_SERIAL, EraseOrder, node_prefix, tag_of, tags_along
 from callfs.metadata.records import DropRecords, SetRecord, Stored, prefix_range
+from callfs.model import Inode
 from callfs.runtime.periodic_job import PeriodicService
 from callfs.storage.context import StorageContext
 
@@ -59,7 +61,10 @@ class EraseOrders(PeriodicService):
     """
 
     def __init__(
-        self, context: StorageContext, uploads: UnfinishedUploads, clean_cache: Callable[[], Awaitable[None]]
+        self,
+        context: StorageContext,
+        uploads: UnfinishedUploads,
+        clean_cache: Callable[[FindFile], Awaitable[None]],
     ) -> None:
         super().__init__(new_job(context, "janitor", "erase_orders", "janitor_failed", self._run, INTERVAL_SECONDS))
         self._context = context
@@ -93,11 +98,16 @@ class EraseOrders(PeriodicService):
                     await self._complete(order)
             # One pass over the cache serves all orders that were read before it.
             if any(order.value.with_thumbnails for order in page):
-                await self._clean_cache()
+                await self._clean_cache(self._find_file)
             for order in awaiting_cache:
                 await self._complete(order)
         if errors:
             raise errors[0]
+
+    async def _find_file(self, inode_id: str) -> Inode | None:
+        if self.job.should_stop():
+            raise ServiceUnavailable("the node is stopping")
+        return await self._context.metadata.get_by_id(inode_id)
 
     async def _complete(self, order: Stored[EraseOrder]) -> None:
         self._context.failpoint("erase_order_done")
