@@ -291,6 +291,16 @@ def test_an_owner_cannot_erase_what_belongs_to_others(node, app):
         assert tus.look(raw, url).status == 404
 
 
+def test_a_grant_on_the_directory_itself_lasts_for_the_operation(node, app, path):
+    eve = Customer(app, f"{path}/eve").store_files([node])
+    app.admin.add_user("manager", restricted=True)
+    app.admin.set_grants(APP, {"user:manager": "write"})
+    for each in (eve.path, f"{APP}/incoming"):
+        app.admin.set_grants(each, {"user:manager": "manage"})
+    manager = client_of(node, app.admin.create_key(user="manager", level="manage").key)
+    assert (manager.erase(eve.path).pending, eve.on_disks(node)) == ((), set())
+
+
 def test_firm_retention_and_locks_refuse_it_before_anything_is_destroyed(node, app, path):
     admin = app.admin
     admin.write("/firm/eve/file", b"content")

@@ -90,18 +90,22 @@ async def _check_may_erase(context: FileContext, principal: Principal, path: str
     return access
 
 
-async def survey(context: FileContext, principal: Principal, path: str) -> Survey:
+async def survey(context: FileContext, principal: Principal, path: str, earlier: Survey | None = None) -> Survey:
     """
     Find the entries at and below a path.
 
+    :param earlier: the same operation's previous survey.
     :raises callfs.errors.ServiceUnavailable: a rolling upgrade is in progress.
     :raises callfs.errors.Conflict: firm retention, an object lock or a legal hold protects one of them.
     :raises callfs.errors.PermissionDenied: the principal may not destroy one of them.
     :raises callfs.errors.ResourceLocked: a WebDAV client has locked one of them.
     """
-    access = await _check_may_erase(context, principal, path)
-    found = Survey(upload_user=None if access.may_destroy(foreign_entries=1) else principal.user)
     chain = await context.metadata.get_chain(path)
+    if earlier is not None and chain[-1].path != path:  # the principal's grant may have ended with the directory
+        found = Survey(upload_user=earlier.upload_user)
+    else:
+        access = await _check_may_erase(context, principal, path)
+        found = Survey(upload_user=None if access.may_destroy(foreign_entries=1) else principal.user)
     found.is_versioned = versioning_of(chain) is not None
     if found.is_versioned:
         await _add_versions(context, principal, path, found)

@@ -185,7 +185,7 @@ class Eraser(Service):
             else:
                 run.outcome.items += await destroy(context, principal, path, found)
             run.outcome.files += found.files
-            if (found := await survey(context, principal, path)).is_empty:
+            if (found := await survey(context, principal, path, found)).is_empty:
                 break
 
         await issue_orders(context, path, user, with_thumbnails=True)
