@@ -7,6 +7,7 @@ from twisted.internet.task import deferLater
 
 from callfs.errors import PeerUnavailable, ServiceUnavailable
 from callfs.fs.policies import PolicyChange
+from callfs.fs.types import MoveRequest
 from callfs.fs.uploads.plan import UploadPlan
 from callfs.jobs.backup_lease import renew_lease
 from callfs.jobs.erase.operation import RESPONSE_SECONDS, Eraser, Obstacle
@@ -133,6 +134,18 @@ class TestErase(EngineCase):
         await self.put("/eve/late")
         self.store.steps.release("applied Remove")
         assert ((await self.finished(erasing)).files, await self.store.get("/eve")) == (2, None)
+
+    async def test_a_file_that_is_moved_out_while_the_nodes_are_awaited_keeps_its_versions(self):
+        await self.put("/app/eve/file")
+        policy = PolicyChange(history=HistoryPolicy(keep=3600, overwrites=True))
+        await self.filesystem.policies.change(ADMIN, "/app", policy)
+        await self.put("/app/eve/file")
+        await self.orders.job.run()
+        erasing = started(self.eraser.erase(ADMIN, "/app/eve"))
+        await self.idle()
+        assert await ERASE_ORDERS.read_page(self.store)
+        await self.filesystem.session(ADMIN).move(MoveRequest(source="/app/eve/file", destination="/app/file"))
+        assert (await self.finished(erasing)).items == 0
 
     async def test_it_is_refused_during_a_rolling_upgrade(self):
         await self.put("/eve/file")

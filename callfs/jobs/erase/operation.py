@@ -179,6 +179,7 @@ class Eraser(Service):
         await abort_uploads(context, path, user)
         await self._await_nodes(run, garbage_due_at=None)
 
+        found = await survey(context, principal, path, found)  # a file may have left with its history meanwhile
         for _ in range(_MAX_ROUNDS):
             if found.versions:
                 await delete_versions(context, principal, found)
