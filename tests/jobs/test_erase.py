@@ -5,10 +5,10 @@ from unittest.mock import Mock
 from twisted.internet.defer import fail, succeed
 from twisted.internet.task import deferLater
 
-from callfs.errors import PeerUnavailable, ServiceUnavailable
+from callfs.errors import FileNotFound, PeerUnavailable, ServiceUnavailable
 from callfs.fs.policies import PolicyChange
 from callfs.fs.types import MoveRequest
-from callfs.fs.uploads.plan import UploadPlan
+from callfs.fs.uploads.plan import PARTIAL, Part, UploadPlan
 from callfs.jobs.backup_lease import renew_lease
 from callfs.jobs.erase.operation import RESPONSE_SECONDS, Eraser, Obstacle
 from callfs.jobs.erase.orders import INTERVAL_SECONDS, EraseOrders, issue_orders
@@ -52,7 +52,9 @@ class TestErase(EngineCase):
         return await self.finished(self.eraser.erase(ADMIN, path))
 
     async def begin_upload(self, path):
-        return (await self.uploads.create(ALICE, UploadPlan(user="alice", length=9, path=path, content_id="c"))).id
+        return (
+            await self.uploads.create(ALICE, UploadPlan(user="alice", length=9, path=path, content_id="c" * 32))
+        ).id
 
     async def test_an_order_spares_later_uploads_whatever_the_clock_says(self):
         """The order is carried out late, and then again, as after a restore of the database."""
@@ -70,6 +72,27 @@ class TestErase(EngineCase):
                 WriteRecords(at=0, lock="test", writes=(SetRecord(order.key, None, order.data),))
             )
         assert not any(start <= order.key < end for start, end in EXPORTED_RANGES)
+
+    async def test_an_upload_is_unusable_before_its_order_is_carried_out(self):
+        class Body:
+            declared_length = 9
+
+            async def __aiter__(self):
+                yield b"nine byte"
+
+        def send(upload_id):
+            return self.finished(self.uploads.receive(ALICE, upload_id, 0, Body()))
+
+        await self.orders.job.run()
+        erased, other = await self.begin_upload("/eve/file"), await self.begin_upload("/eve2/file")
+        plan = UploadPlan(user="alice", length=9, path="", content_id="", concat=PARTIAL, part_of="/eve/chunked")
+        await send(part := (await self.uploads.create(ALICE, plan)).id)
+        await issue_orders(self.context, "/eve", None, with_thumbnails=False)
+        assert isinstance(await outcome(self.uploads.progress(ALICE, erased)), FileNotFound)
+        assert isinstance(await outcome(anext(self.uploads.read_part(ALICE, Part(part, 9)))), FileNotFound)
+        assert isinstance(await send(erased), FileNotFound)
+        await send(other)
+        assert (await self.store.get("/eve"), await self.content("/eve2/file")) == (None, b"nine byte")
 
     async def test_the_orders_of_an_absent_node_do_not_pile_up(self):
         await self.store.apply(

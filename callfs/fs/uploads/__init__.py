@@ -8,6 +8,7 @@ Resumable uploads, which span several requests, possibly days apart.
 - ``intake``: appends a request body to an upload
 - ``reservations``: checks uploads against quotas
 - ``superseded``: finds the uploads that may give up their share of a quota
+- ``erased``: finds the uploads whose path has been erased
 - ``errors``: the errors, in the form that tus clients expect
 - ``takeover_lock``: limits an upload to one request at a time
 """

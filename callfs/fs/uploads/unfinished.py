@@ -36,6 +36,7 @@ from callfs.errors import (
 from callfs.fs.context import FileContext
 from callfs.fs.leftovers import Claim, Endings, in_the_way, make_room
 from callfs.fs.upload_limits import UploadCounts, Uploader
+from callfs.fs.uploads.erased import check_not_erased
 from callfs.fs.uploads.errors import (
     TRANSIENT_ERRORS,
     after_storing,
@@ -347,6 +348,8 @@ class UnfinishedUploads:
         upload = await self._find(principal, upload_id)
         if upload is None:
             return await self._finished_progress(principal, upload_id)
+        with suppress(RetryableError):  # the publication checks this again
+            await check_not_erased(self.context, upload.plan)
 
         async def query() -> Progress:
             await upload.content.checkpoint()
@@ -528,6 +531,7 @@ class UnfinishedUploads:
             raise BadRequest("the part does not exist or has expired")
         if not upload.is_complete:
             raise BadRequest(f"a part isn't finished: it is at byte {upload.content.size}")
+        await check_not_erased(self.context, upload.plan)
         return upload.content
 
     async def part_as_blob(self, principal: Principal, upload_id: str) -> tuple[str, int]:
@@ -619,6 +623,7 @@ class UnfinishedUploads:
         """Publish an upload. This never fails, because the result or error is stored on the upload."""
         try:
             principal = await self.context.users.current(principal)
+            await check_not_erased(self.context, upload.plan)
             if await self._was_replaced(upload):
                 raise upload_not_found()
             spec = msgspec.structs.replace(upload.plan, size=upload.plan.length)

@@ -5,15 +5,14 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from functools import partial
 
 from callfs.errors import CallFSError, Conflict, ServiceUnavailable
 from callfs.fs.thumbnails.generator import FindFile
-from callfs.fs.uploads.plan import UploadPlan
+from callfs.fs.uploads.erased import covered_by
 from callfs.fs.uploads.unfinished import UnfinishedUploads
 from callfs.jobs.services import new_job
 from callfs.metadata.commands import WriteRecords
-from callfs.metadata.erase_orders import ERASE_ORDERS, ERASE_SERIAL, EraseOrder, node_prefix, tag_of, tags_along
+from callfs.metadata.erase_orders import ERASE_ORDERS, ERASE_SERIAL, EraseOrder, node_prefix, tag_of
 from callfs.metadata.records import DropRecords, SetRecord, Stored, prefix_range
 from callfs.model import Inode
 from callfs.runtime.periodic_job import PeriodicService
@@ -88,7 +87,7 @@ class EraseOrders(PeriodicService):
                 if self.job.should_stop():
                     return
                 try:
-                    await self._uploads.remove_matching(partial(_is_covered, order.value))
+                    await self._uploads.remove_matching(covered_by(order.value))
                 except CallFSError as error:
                     errors.append(error)
                     continue
@@ -123,10 +122,3 @@ class EraseOrders(PeriodicService):
 
     async def _write(self, change: SetRecord | DropRecords) -> None:
         await self._context.metadata.apply(WriteRecords(at=self._context.now(), lock=_LOCK, writes=(change,)))
-
-
-def _is_covered(order: EraseOrder, plan: UploadPlan) -> bool:
-    """Return whether an order deletes an upload."""
-    if plan.erase_serial >= order.serial or order.user not in (None, plan.user):
-        return False
-    return order.tag in tags_along(plan.target)
