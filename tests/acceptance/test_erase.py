@@ -230,6 +230,16 @@ def test_what_was_moved_out_keeps_its_history(app, path):
     assert (len(before), files.read(f"{path}/bob/directory/file")) == (5, b"new")
 
 
+def test_the_source_of_a_move_keeps_a_trace_that_does_not_name_the_customer(node, app, path):
+    app.files.write(f"{path}/incoming", b"content")
+    before = datetime.now(UTC)
+    app.files.move(f"{path}/incoming", f"{path}/customer-zoe/file")
+    app.files.erase(f"{path}/customer-zoe")
+    assert not records_with(node, "customer-zoe")
+    [step] = app.files.rollback(f"{path}/incoming", before, dry_run=True).steps
+    assert "moved, and then destroyed" in step.problem
+
+
 def test_an_upload_that_is_being_received_ends(node, app, path):
     eve = Customer(app, path)
     with app.raw(node) as raw, raw.connect() as wire:
@@ -427,6 +437,26 @@ def test_a_node_that_was_down_erases_its_part(tmp_path, kind):
         for each in (successor, neighbor):
             assert each.on_disks(*nodes) == set(each.markers)
         eventually(lambda: not app.files.erase(EVE).pending, within_seconds=20)
+
+
+def test_a_hung_node_erases_its_shards_and_cannot_finish_an_upload(tmp_path):
+    erasure = {"erasure": {"enabled": True, "data_shards": 2, "parity_shards": 1}}
+    with running_cluster(tmp_path, "redis", settings=merged(SETTINGS, erasure)) as cluster:
+        first, _, hung = cluster.nodes
+        app = Application(first)
+        eve = Customer(app, EVE)
+        with app.raw(first) as raw:
+            assert raw.put(f"{EVE}/coded", eve.content("shards") * 100, "erasure=true").status == 201
+        assert [len(each.blobs()) for each in cluster.nodes] == [1, 1, 1]
+        holder, url = eve.begin_uploads(hung).upload
+        hung.stop()
+        try:
+            assert [(each.kind, each.node) for each in app.files.erase(EVE).pending] == [("node", "node-3")]
+        finally:
+            hung.cont()
+        assert tus.add(holder, url, 3200, bytes(5800)).status == 404
+        eventually(lambda: not any(each.blobs() for each in cluster.nodes) and not eve.on_disks(*cluster.nodes))
+        assert_gone(app, EVE)
 
 
 def test_nothing_stays_in_the_bucket_of_diskless_nodes(tmp_path, request):

@@ -4,12 +4,18 @@ import pytest
 
 from callfs.client import Client, ServiceUnavailable
 from tests.acceptance.test_quotas import run
+from tests.support import tus
 from tests.support.cluster import running_cluster
+from tests.support.images import photo
 from tests.support.waiting import eventually
 
 
+def _caches(node, thumbnail):
+    return any(thumbnail[100:150] in each.read_bytes() for each in node.root.glob("thumbnail-cache.sqlite3*"))
+
+
 @pytest.mark.usefixtures("needs_redis")
-def test_a_child_quota_waits_for_the_last_node(tmp_path, released_code):
+def test_child_quotas_and_erasing_wait_for_the_last_node(tmp_path, released_code):
     with running_cluster(tmp_path, "redis", nodes=0) as cluster:
         older, newer = cluster.add_node(), cluster.add_node()
         older.fresh, older.environment = True, {"PYTHONPATH": str(released_code)}
@@ -19,6 +25,13 @@ def test_a_child_quota_waits_for_the_last_node(tmp_path, released_code):
             with pytest.raises(ServiceUnavailable, match="until all nodes of the cluster are upgraded"):
                 admin.set_policy("/", child_quota={"files": 1})
             assert "child-quota" not in run(newer, "callfs policy unset / --all")
+            with Client(older.origin, older.keys["carol"]) as client:
+                client.write("/eve/avatar", photo(b"eve", (200, 150)))
+                thumbnail = client.thumbnail("/eve/avatar", 160).data
+            upload = tus.begun(older.client("carol"), 10, path="/eve/film")
+            with pytest.raises(ServiceUnavailable, match="until all nodes of the cluster are upgraded"):
+                admin.erase("/eve")
+            assert admin.stat("/eve/avatar").size
             assert older.terminate() == 0
             older.environment = {}
             older.start()
@@ -28,4 +41,9 @@ def test_a_child_quota_waits_for_the_last_node(tmp_path, released_code):
                 return newer.client("carol").request("PATCH", "/v1/policy/", body).status == 200
 
             eventually(is_accepted, what="the new level")
+            assert tus.look(older.client("carol"), upload).status == 200
+            assert _caches(older, thumbnail)
+            assert {each.kind for each in admin.erase("/eve").pending} <= {"delay"}
+            assert tus.look(older.client("carol"), upload).status == 404
+            assert not _caches(older, thumbnail)
         assert older.client().put("/new/f", b"").refused(507, "QUOTA_EXCEEDED")

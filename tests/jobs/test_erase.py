@@ -1,5 +1,6 @@
 """Erasing a path: the orders for the nodes, the pending work, and the cost."""
 
+from dataclasses import replace
 from unittest.mock import Mock
 
 from twisted.internet.defer import fail, succeed
@@ -12,7 +13,7 @@ from callfs.fs.uploads.plan import PARTIAL, Part, UploadPlan
 from callfs.jobs.backup_lease import renew_lease
 from callfs.jobs.erase.operation import RESPONSE_SECONDS, Eraser, Obstacle
 from callfs.jobs.erase.orders import INTERVAL_SECONDS, EraseOrders, issue_orders
-from callfs.metadata.commands import ForgetInstance, RegisterInstance, WriteRecords
+from callfs.metadata.commands import ForgetInstance, RegisterInstance, Remove, WriteRecords
 from callfs.metadata.erase_orders import ERASE_ORDERS
 from callfs.metadata.features import Feature
 from callfs.metadata.history.policy import HistoryPolicy
@@ -134,6 +135,27 @@ class TestErase(EngineCase):
         await renew_lease(self.store, "backup", self.now())
         for _ in range(2):
             assert [each.obstacle for each in (await self.erase()).pending] == [Obstacle.BACKUP, Obstacle.DELAY]
+
+    async def test_blobs_are_held_after_the_database_has_lost_commits(self):
+        await self.put("/eve/file")
+        context = replace(self.context, is_rewound=lambda: succeed(True))
+        self.eraser = Eraser(context, self.orders, Mock(), Mock())
+        self.eraser.startService()
+        assert Obstacle.HELD in [each.obstacle for each in (await self.erase()).pending]
+
+    async def test_a_writer_that_does_not_stop_is_reported(self):
+        await self.put("/eve/file")
+        apply = self.store.apply
+
+        async def apply_and_write_again(command):
+            result = await apply(command)
+            if isinstance(command, Remove):
+                started(self.put("/eve/file"))
+                await self.idle()
+            return result
+
+        self.store.apply = lambda command: started(apply_and_write_again(command))
+        assert Obstacle.FILES in [each.obstacle for each in (await self.erase()).pending]
 
     async def test_a_long_operation_is_reported_and_joined(self):
         await self.put("/eve/file")
