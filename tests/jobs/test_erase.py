@@ -82,9 +82,9 @@ class TestErase(EngineCase):
                 yield b"nine byte"
 
         def send(upload_id):
-            return self.finished(self.uploads.receive(ALICE, upload_id, 0, Body()))
+            return outcome(self.uploads.receive(ALICE, upload_id, 0, Body()))
 
-        await self.orders.job.run()
+        await self.orders.job.stop()
         erased, other = await self.begin_upload("/eve/file"), await self.begin_upload("/eve2/file")
         plan = UploadPlan(user="alice", length=9, path="", content_id="", concat=PARTIAL, part_of="/eve/chunked")
         await send(part := (await self.uploads.create(ALICE, plan)).id)
