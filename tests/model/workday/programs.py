@@ -109,8 +109,8 @@ def run_a_program(office):
 
 def _note_deleted_copy(oracle, file, user):
     """Tell the oracle about a backup that the program has written itself."""
-    copy = Entry(file.parent, f"{file.name}~", owner=user, is_private=file.is_private)
-    copy.content = Content(file.content.size, copy, {user})
+    copy = Entry(file.parent, f"{file.name}~", owner=user, is_private=file.is_private, is_deleted=True)
+    copy.content = Content(file.content.size, copy, {user}, seen_by={user})
     file.content.copies.append(copy.content)
     oracle.retire(copy, is_kept=True)
 
