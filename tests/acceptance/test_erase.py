@@ -372,6 +372,14 @@ def erase_command(node, key, *arguments):
     return callfs("erase", *arguments, environment={"CALLFS_CLIENT_URL": node.origin, "CALLFS_CLIENT_KEY": key})
 
 
+def test_an_empty_name_does_not_erase_the_parent(node, path):
+    admin = node.client("carol")
+    admin.stored(f"{path}/f")
+    for name in ("", ".", "x/..", "%2F"):
+        assert admin.request("POST", f"/v1/erase{path}/{name}").status == 400, name
+    assert admin.names(path) == ["f"]
+
+
 def test_the_command(node, app):
     _, _, path = block("erase", "callfs erase").split()
     app.files.write(f"{path}/file", b"content")
@@ -380,6 +388,7 @@ def test_the_command(node, app):
     assert (done.returncode, done.stdout) == (0, f"Erased 1 file and 0 history items at {path}.\n")
     again = json.loads(erase_command(node, app.key, path, "--yes", "--json").stdout)
     assert again == {"path": path, "files": 0, "history_items": 0, "pending": []}
+    assert erase_command(node, app.key, path, "--yes").stdout.startswith("Found no files")
 
 
 def test_it_can_be_repeated_after_a_crash(start_daemon):

@@ -22,7 +22,8 @@ def erase(path: str, yes: bool, as_json: bool) -> None:
     Permanently delete PATH with its history, links, unfinished uploads and thumbnails, on all nodes.
 
     This requires the level manage. Retention and legal holds refuse it before anything is deleted. It can be
-    repeated, also if PATH no longer exists. Backups keep their copies.
+    repeated, also if PATH no longer exists. PATH has no wildcards, and does not end with a slash. Backups keep
+    their copies.
 
     The exit status is 1 if anything is pending, such as a node that is down. The fixed delay before some blobs are
     deleted is only reported.
@@ -37,6 +38,8 @@ def erase(path: str, yes: bool, as_json: bool) -> None:
         if as_json:
             pending = [_fields(each) for each in result.pending]
             print_json(path=result.path, files=result.files, history_items=result.history_items, pending=pending)
+        elif not (result.files or result.history_items):
+            click.echo(printable(f"Found no files and no history at {result.path}, and erased any uploads there."))
         else:
             counts = f"{count_text(result.files, 'file')} and {count_text(result.history_items, 'history item')}"
             click.echo(printable(f"Erased {counts} at {result.path}."))

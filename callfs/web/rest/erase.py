@@ -11,6 +11,7 @@ from msgspec import UNSET, Struct, UnsetType
 from callfs.errors import BadRequest
 from callfs.jobs.erase.operation import Obstacle, Outcome
 from callfs.model import Principal
+from callfs.paths import ROOT
 from callfs.web.bodies import reject_body
 from callfs.web.messages import Request
 from callfs.web.routing import Operation, route
@@ -69,11 +70,17 @@ class EraseResource:
         Permanently delete a path with its history, links, unfinished uploads and thumbnails, on all nodes.
 
         It requires manage, and a key that does not sign tokens. Retention and legal holds refuse it with 409 before
-        anything is destroyed. It can be repeated, and succeeds for a path that does not exist.
+        anything is destroyed. It can be repeated, and succeeds for a path that does not exist. The path must not
+        end with a slash.
         """
         # Ignoring an option such as dry_run would destroy more than the client intends.
         if request.parameters:
             raise BadRequest("this request takes no query parameters")
+        if request.directory_expected and request.path != ROOT:
+            raise BadRequest(
+                "the path must end with a name, not with a slash, '.' or '..', so that an empty name cannot erase "
+                f"all of {request.path}"
+            )
         await reject_body(request, "this request must not have a body")
         outcome = await self._erase(request.principal, request.path)
         pending = [
