@@ -7,6 +7,7 @@ import secrets
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 from benchmarks.figures import Figure, Scale, compare, interleave
@@ -43,18 +44,20 @@ class _Application:
                 admin.set_policy(path, quota=_QUOTA)
         self._cursors = [""]
 
-    def _chosen(self) -> list[str]:
-        return self._random.choices(self._directories, k=_REQUESTS)
+    def _chosen(self, are_few_active: bool) -> list[str]:
+        """Choose among all customers, or among a thousand who are spread evenly over them."""
+        step = len(self._directories) // _FEW if are_few_active else 1
+        return self._random.choices(self._directories[::step], k=_REQUESTS)
 
-    def put(self) -> float:
+    def put(self, are_few_active: bool = False) -> float:
         """Return the server's microseconds for a new file of 1 KiB, which has its own token."""
-        files = [(each, f"{each}/{secrets.token_hex(6)}") for each in self._chosen()]
+        files = [(each, f"{each}/{secrets.token_hex(6)}") for each in self._chosen(are_few_active)]
         requests = [(f"/v1/files{path}", sign(self._key, path, max_size=1024, sub=sub)) for sub, path in files]
         return self._load.put_each(requests, 1).server_microseconds
 
-    def get(self) -> float:
+    def get(self, are_few_active: bool = False) -> float:
         """Return the server's microseconds for a download of 1 KiB with the token of its directory."""
-        chosen = self._chosen()
+        chosen = self._chosen(are_few_active)
         tokens = {each: sign(self._key, each + "/", ["read"], max_size=None, sub=each) for each in set(chosen)}
         requests = [(f"/v1/files{each}/avatar", tokens[each]) for each in chosen]
         return self._load.get_each(requests, 1).server_microseconds
@@ -92,10 +95,17 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
             application("own", _FEW, False),
         )
         sizes = f"{count:,} customers vs. {_FEW:,}"
-        gets = interleave(scale.load_rounds, {"many": many.get, "few": few.get})
-        yield compare(f"CPU per 1 KiB GET with a token, {sizes}", (gets["many"], gets["few"]), "µs", "fewer")
         pages = interleave(scale.load_rounds, {"many": many.page, "few": few.page})
         yield compare(f"Page of {_PAGE} usages, {sizes}", (pages["many"], pages["few"]), "ms", "fewer")
-        puts = interleave(scale.load_rounds, {"many": many.put, "few": few.put, "own": own.put})
-        yield compare(f"CPU per 1 KiB PUT, {sizes}", (puts["many"], puts["few"]), "µs", "fewer")
-        yield compare("CPU per 1 KiB PUT under a child quota", (puts["few"], puts["own"]), "µs", "own quotas")
+        for method, request in (("GET", _Application.get), ("PUT", _Application.put)):
+            loads = {
+                "all active": partial(request, many),
+                f"{_FEW:,} active": partial(request, many, True),
+                "few": partial(request, few),
+                "own": partial(request, own),
+            }
+            costs = interleave(scale.load_rounds, loads)
+            baseline, with_own = costs.pop("few"), costs.pop("own")
+            for name, each in costs.items():
+                yield compare(f"CPU per 1 KiB {method}, {sizes}, {name}", (each, baseline), "µs", "fewer")
+            yield compare(f"CPU per 1 KiB {method} under a child quota", (baseline, with_own), "µs", "own quotas")
