@@ -22,8 +22,10 @@ _TOP = "/customers"
 _FEW = 1000
 _QUOTA = {"bytes": 500_000_000, "files": 1000}
 _SETTINGS = {"auth": {"key_secret": KEY_SECRET}, "backend": {"inline_max_size": "4KiB"}}
-_REQUESTS = 20_000
+_REQUESTS = 40_000
 """The number of requests that are prepared for a round. They are for customers who are chosen at random."""
+_SECONDS = 6
+"""The length of a round, which includes a run of the job that stores the usage."""
 _PAGE = 100
 _PAGES_PER_ROUND = 50
 
@@ -44,8 +46,15 @@ class _Application:
                 admin.set_policy(path, quota=_QUOTA)
         self._cursors = [""]
 
+    def _warm(self) -> None:
+        """Read the database, which some kernels evict from the page cache while the other nodes are measured."""
+        with self._node.database.open("rb") as file:
+            while file.read(1 << 20):
+                pass
+
     def _chosen(self, are_few_active: bool) -> list[str]:
         """Choose among all customers, or among a thousand who are spread evenly over them."""
+        self._warm()
         step = len(self._directories) // _FEW if are_few_active else 1
         return self._random.choices(self._directories[::step], k=_REQUESTS)
 
@@ -53,17 +62,18 @@ class _Application:
         """Return the server's microseconds for a new file of 1 KiB, which has its own token."""
         files = [(each, f"{each}/{secrets.token_hex(6)}") for each in self._chosen(are_few_active)]
         requests = [(f"/v1/files{path}", sign(self._key, path, max_size=1024, sub=sub)) for sub, path in files]
-        return self._load.put_each(requests, 1).server_microseconds
+        return self._load.put_each(requests, _SECONDS).server_microseconds
 
     def get(self, are_few_active: bool = False) -> float:
         """Return the server's microseconds for a download of 1 KiB with the token of its directory."""
         chosen = self._chosen(are_few_active)
         tokens = {each: sign(self._key, each + "/", ["read"], max_size=None, sub=each) for each in set(chosen)}
         requests = [(f"/v1/files{each}/avatar", tokens[each]) for each in chosen]
-        return self._load.get_each(requests, 1).server_microseconds
+        return self._load.get_each(requests, _SECONDS).server_microseconds
 
     def page(self) -> float:
         """Return the milliseconds for a page of usage that is chosen at random."""
+        self._warm()
         client = self._node.client(OWNER)
 
         def read(cursor: str) -> str | None:
@@ -102,10 +112,14 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
                 "all active": partial(request, many),
                 f"{_FEW:,} active": partial(request, many, True),
                 "few": partial(request, few),
-                "own": partial(request, own),
             }
-            costs = interleave(scale.load_rounds, loads)
-            baseline, with_own = costs.pop("few"), costs.pop("own")
+            if method == "PUT":
+                loads["own"] = partial(request, own)
+            costs = interleave(scale.rounds, loads)
+            baseline, with_own = costs.pop("few"), costs.pop("own", None)
             for name, each in costs.items():
                 yield compare(f"CPU per 1 KiB {method}, {sizes}, {name}", (each, baseline), "µs", "fewer")
-            yield compare(f"CPU per 1 KiB {method} under a child quota", (baseline, with_own), "µs", "own quotas")
+            if with_own is not None:
+                yield compare(
+                    f"CPU per 1 KiB {method} under a child quota", (baseline, with_own), "µs", "own quotas"
+                )

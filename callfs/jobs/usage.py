@@ -32,6 +32,7 @@ from callfs.telemetry.metrics import Metrics
 
 INTERVAL_SECONDS = 5.0
 """Readers apply the rest of the feed themselves, so this affects only how much they have to apply."""
+_MIN_PAUSE_SECONDS = 0.05
 
 LEASE_SECONDS = 9.0
 """How long the holder may leave work undone before another node takes over."""
@@ -80,24 +81,41 @@ class UsageJob(PeriodicService):
             lease, "usage", tuple[float, bool], lambda state: metrics.usage_progress(*state)
         )
         lease.on_acquired.append(self._measure_again)
+        self._pause_seconds = INTERVAL_SECONDS
 
     def _measure_again(self) -> None:
         self._measured_step = -1
 
     async def _run(self) -> None:
-        metadata = self._metadata
+        """
+        Catch up, and run again early if that took several steps.
+
+        After each step, readers apply the whole rest of the feed anew. With writes to many directories, a long rest
+        needs many steps, so that work would grow with the square of the pause.
+        """
+        steps = await self._catch_up()
+        pause_seconds = self._pause_seconds / steps if steps > 1 else self._pause_seconds * 1.25
+        self._pause_seconds = min(max(pause_seconds, _MIN_PAUSE_SECONDS), INTERVAL_SECONDS)
+        if self._pause_seconds < INTERVAL_SECONDS:
+            self.job.trigger_after(self._pause_seconds)
+
+    async def _catch_up(self) -> int:
+        """Take steps until the stored totals are current, and return their number."""
+        metadata, steps = self._metadata, 0
         while metadata.supports(Feature.FORMAT_3) and not self.job.should_stop():
             stored = await STATES.read(self._recent, STATE_NAME)
             if stored is not None:
                 await self._measure_history(stored.value)
             if stored is not None and not await self._has_work(stored.value):
-                return
+                break
             if stored is not None and self._is_leased_to_another(stored):
                 raise HandledByAnotherNode
+            steps += 1
             with suppress(Conflict):
                 if await take_step(metadata, self._now(), stored, self._instance_id):
                     self._progress.publish((0.0, False))
-                    return
+                    break
+        return steps
 
     async def _measure_history(self, state: UsageState) -> None:
         if state.step != self._measured_step and state.recount_started_at is None:

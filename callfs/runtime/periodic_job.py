@@ -154,8 +154,12 @@ class PeriodicJob:
 
     def trigger(self) -> None:
         """Schedule a run soon, because there may be work to do. Repeated triggers are coalesced."""
+        self.trigger_after(TRIGGER_DELAY_SECONDS)
+
+    def trigger_after(self, seconds: float) -> None:
+        """Schedule an additional run, unless one is scheduled already."""
         if self.is_running and self._trigger_call is None:
-            self._trigger_call = self._clock.callLater(TRIGGER_DELAY_SECONDS, self._run_triggered)
+            self._trigger_call = self._clock.callLater(seconds, self._run_triggered)
 
     def _run_triggered(self) -> None:
         self._trigger_call = None

@@ -99,6 +99,24 @@ class TestUsage(EngineCase):
         assert max(len(each.writes) for each in commands) < 30
         assert (await self.report("/")).totals == Totals(1, 5)
 
+    async def test_the_job_runs_early_while_it_needs_several_steps(self):
+        self.patch(steps, "MAX_CHANGES", 20)
+        await self.start_job("one")
+        for number in range(40):
+            await self.put(f"/{number}/f")
+        await self.advance(INTERVAL_SECONDS)
+
+        async def is_stored_within(seconds):
+            before = (await self.state()).cursor
+            await self.put("/f")
+            await self.advance(seconds)
+            return (await self.state()).cursor != before
+
+        assert await is_stored_within(1)
+        for _ in range(30):
+            await self.advance(INTERVAL_SECONDS)
+        assert not await is_stored_within(1)
+
     async def test_inconsistent_records_are_recounted(self):
         await self.start_job("one")
         written = await self.put("/d/f", b"12345")
