@@ -82,6 +82,9 @@ class UsageContract(StoreTests):
 
     async def check_read_totals(self, reader):
         totals, users = await self.walked_totals()
+        directories = {account: each for account, each in totals.items() if account not in users}
+        reading = await UsageReader().read(self.store, Clock(), self.make.now, directories)
+        assert reading.accuracy is Accuracy.RECOUNTING or reading.totals == directories
         reading = await reader.read(self.store, Clock(), self.make.now, totals)
         assert reading.accuracy is Accuracy.RECOUNTING or (reading.totals, reading.users) == (totals, users)
         return reading.accuracy

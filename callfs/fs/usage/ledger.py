@@ -72,12 +72,20 @@ class Ledger:
     The usage totals at a position of the feed. After an exception, a ledger must be discarded.
 
     :param max_changes: the approximate number of changed records at which the methods stop.
+    :param has_users: false to follow only the totals of directories, which needs half of the records. Such a ledger
+        can be neither stored nor asked for a user.
     :ivar records: the records, with the changes since ``state``.
     """
 
     def __init__(
-        self, metadata: IMetadataStore, state: UsageState, max_changes: int = sys.maxsize, is_cleared: bool = False
+        self,
+        metadata: IMetadataStore,
+        state: UsageState,
+        max_changes: int = sys.maxsize,
+        is_cleared: bool = False,
+        has_users: bool = True,
     ) -> None:
+        self.has_users = has_users
         self._metadata = metadata
         self._max_changes = max_changes
         self._cursor = Cursor.parse(state.cursor)
@@ -265,7 +273,7 @@ class Ledger:
                 kinds[member_name(_likely_group(change.before.parent_id), change.inode_id)] = TOTALS
             for state in filter(None, (change.before, change.after)):
                 kinds[state.parent_id] = DIRECTORIES
-                if not change.is_directory:
+                if self.has_users and not change.is_directory:
                     account = user_account(state.writer or state.owner)
                     kinds[account] = USERS
                     kinds[member_name(_likely_group(state.parent_id), account)] = TOTALS
@@ -348,7 +356,8 @@ class Ledger:
         files, self._files = self._files, {}
         for (directory_id, user), sums in files.items():
             if (growth := Totals(*sums)) != NOTHING:
-                await self._charge(directory_id, user_account(user), growth)
+                if self.has_users:
+                    await self._charge(directory_id, user_account(user), growth)
                 self._carry(directory_id, growth)
 
     async def _charge(self, directory_id: str, account: str, growth: Totals) -> None:

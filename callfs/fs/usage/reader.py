@@ -76,6 +76,8 @@ class UsageReader:
         self._lock = Mutex()
         self._cached: tuple[bytes, Ledger] | None = None
         """The stored state, and the ledger that continues from it."""
+        self._had_users = False
+        """Whether that ledger was asked for a user, as the next one then probably will be."""
         self._wanted: set[str] = set()
         self._rounds = 0
         self._latest = (0, Reading({}, {}, Accuracy.BEHIND))
@@ -140,11 +142,16 @@ class UsageReader:
             if the state has not changed.
         """
         cached, self._cached = self._cached, None
-        ledger = cached[1] if cached is not None and cached[0] == stored.data else Ledger(metadata, stored.value)
+        wants_users = any(account.startswith(USER_PREFIX) for account in accounts)
+        self._had_users |= wants_users
+        if cached is not None and cached[0] == stored.data and (cached[1].has_users or not wants_users):
+            ledger = cached[1]
+        else:
+            ledger, self._had_users = Ledger(metadata, stored.value, has_users=self._had_users), wants_users
         reads = ledger.records.reads
         try:
             is_current = await ledger.catch_up()
-            if any(account.startswith(USER_PREFIX) for account in accounts):
+            if wants_users:
                 is_current &= await ledger.transfer()
         except RecountNeeded:
             return None, await STATES.read(metadata, STATE_NAME)
