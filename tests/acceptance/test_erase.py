@@ -448,6 +448,7 @@ def test_a_node_that_was_down_erases_its_part(tmp_path, kind):
         eventually(lambda: not app.files.erase(EVE).pending, within_seconds=20)
 
 
+@pytest.mark.usefixtures("needs_redis")
 def test_a_hung_node_erases_its_shards_and_cannot_finish_an_upload(tmp_path):
     erasure = {"erasure": {"enabled": True, "data_shards": 2, "parity_shards": 1}}
     with running_cluster(tmp_path, "redis", settings=merged(SETTINGS, erasure)) as cluster:
@@ -468,6 +469,7 @@ def test_a_hung_node_erases_its_shards_and_cannot_finish_an_upload(tmp_path):
         assert_gone(app, EVE)
 
 
+@pytest.mark.usefixtures("needs_redis", "needs_moto")
 def test_nothing_stays_in_the_bucket_of_diskless_nodes(tmp_path, request):
     request.addfinalizer(end_shared_servers)
     with (
