@@ -84,7 +84,7 @@ def _manages_child_quota(command: SetDirectory, facts: Facts) -> bool:
     """Return whether the directory's parent has a child quota, and the principal manages that parent."""
     if command.principal.is_admin or command.path == paths.ROOT:
         return False
-    parent = Access.along(command.principal, facts.chain(command.path)[: paths.depth(command.path)])
+    parent = Access.along(command.principal, facts.chain(paths.parent(command.path)))
     if parent.inode.path != paths.parent(command.path) or not has_child_quota(parent.inode):
         return False
     return parent.may_manage(facts.foreign_entries(parent.inode.id))
