@@ -99,6 +99,8 @@ SESSION = """
 0 user add --help | --password
 2 list | Did you mean
 3 cat /d/missing | missing
+0 mkdir /erased
+0 erase /erased --yes | /erased
 """
 """Each line has an exit status, the arguments, and optionally a part of the output."""
 STEPS = [(int(line[0]), *line[2:].partition(" | ")[::2]) for line in SESSION.strip().splitlines()]

@@ -71,6 +71,7 @@ def test_users(server):
     assert "SHA256:" in server.run("callfs key create --ssh scanner.pub --user bob --path /home/bob --level append")
 
     server.client().stored("/shared/reports/a")
+    server.client().stored("/customers/eve/a")
     assert "alice  (quota: 5.0 GiB)" in server.run("".join(blocks("users", section="Limit space with quotas")))
 
 

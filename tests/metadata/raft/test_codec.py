@@ -19,6 +19,7 @@ from callfs.metadata.commands import (
     MarkDraining,
     NoteCopy,
     QueueRepair,
+    SetDirectory,
     SettleClaim,
     TakeApart,
     WriteRecords,
@@ -42,12 +43,13 @@ from callfs.model import (
     Link,
     LinkTerms,
     Preconditions,
+    Principal,
     Replication,
     ReplicationTask,
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "4ead1c409de519ceef997119f0d6866968ad2c96e0b6ea721c03efa8060a2b1a"
+WIRE_FORMAT = "5823776e9b5153801c01e8d3215225bfa001fb344b728feee51c651d16f74eb4"
 """
 Of all kinds and their fields. When it changes, commands in the logs of older nodes mean something else, or can't be
 read. A new command declares ``since``. A new field is omitted while it is unused, and is otherwise reported by
@@ -202,6 +204,12 @@ def test_what_is_of_version_6():
 def test_the_directory_of_a_move_needs_format_4():
     assert Commands().move("/f", "/d/f", destination_inside="1").required_feature() == 7
     assert "destination_inside" not in fields_of(Commands().move("/f", "/d/f"))
+
+
+def test_a_child_quota_needs_format_7():
+    command = SetDirectory(at=1, principal=Principal("root"), path="/", quota={"files": 1})
+    assert "child_quota" not in fields_of(command)
+    assert msgspec.structs.replace(command, child_quota={"files": None}).required_feature() == Feature.FORMAT_7
 
 
 def test_a_delivery_needs_format_5():

@@ -96,7 +96,7 @@ class OpenTests(OwnServerBinding, TestCase):
         """Is left alone."""
         server = self.started()
         await self.opened("test:")
-        server.command("HSET", "test:{fs}:store", "format", "8")
+        server.command("HSET", "test:{fs}:store", "format", "9")
         assert "format" in await self.refused()
 
     async def test_a_store_without_its_identity(self) -> None:
