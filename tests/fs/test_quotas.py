@@ -1,6 +1,6 @@
 """Quotas are exact for sequential writes, copies, moves and resumable uploads."""
 
-from callfs.errors import PermissionDenied, QuotaExceeded
+from callfs.errors import MetadataUnavailable, PermissionDenied, QuotaExceeded
 from callfs.fs.types import MoveRequest
 from callfs.fs.uploads.plan import Part, UploadPlan
 from callfs.fs.usage import ledger
@@ -165,6 +165,12 @@ class TestResumableUploads(QuotaCase):
             await self.refused(QuotaExceeded, uploads.receive(DAVE, begun.id, 60, body))
         await self.refused(QuotaExceeded, uploads.receive(DAVE, begun.id, 60, MemoryBody(b""), length=101))
         assert (await uploads.receive(DAVE, begun.id, 60, MemoryBody(bytes(40)), length=100)).etag
+
+    async def test_a_deferred_upload_continues_while_the_store_and_its_locks_are_down(self):
+        begun = await self.begin("/f", 1000, DAVE, deferred=True)
+        self.store.steps.fail("get_chain", *(MetadataUnavailable("down") for _ in range(2)))
+        self.locks.steps.fail("acquire", MetadataUnavailable("down"))
+        assert (await self.filesystem.uploads.receive(DAVE, begun.id, 0, MemoryBody(bytes(60)))).offset == 60
 
     async def test_data_is_kept_if_the_quota_fills_up_meanwhile(self):
         uploads, begun = self.filesystem.uploads, await self.begin("/f", 60, DAVE)

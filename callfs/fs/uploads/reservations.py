@@ -28,9 +28,10 @@ async def reservation_lock(
 
     Only the innermost quota is locked, so that customers who share one further up do not wait for each other.
     """
-    names = [] if principal.quota is None else [user_account(principal.user)]
-    with suppress(MetadataUnavailable):  # the check is then skipped too
+    names: list[str] = []
+    with suppress(MetadataUnavailable):  # the check is then skipped too, and the store may also hold the locks
         chain = await context.metadata.get_chain(path) if path else ()
+        names = [] if principal.quota is None else [user_account(principal.user)]
         names += [part[-1].path for part, _ in quotas_along(chain, path)]
     async with (
         locked(context, f"{QUOTA_PREFIX}uploads {names[-1]}", requester=requester) if names else nullcontext()
