@@ -25,6 +25,7 @@ Key                              Exported  Value
 ``node/<ID>``                    no        A node's free space, and whether it has checked its disk
 ``recovery/hold``                yes       The hold on the blobs that predate a restore or a salvage
 ``recovery/lineage``             yes       The ID of a restored installation, and those of its ancestors
+``recovery/position``            yes       The epochs from before the last import, and the last rewind
 ``replacing/<user>``             yes       What nodes before format 5 have in place of ``resume/``
 ``resume/<hash>/<hash>``         yes       The mark of an SFTP upload that has not finished
 ``session/<ID>``                 no        A session

@@ -4,7 +4,10 @@ Backup, restore, export and salvage. They read metadata and content directly, an
 - ``catalog``: the files of a metadata store or of a backup
 - ``content``: produces verified content from copies, shards and inline data
 - ``tree_writer``: writes a catalog as ordinary files
-- ``generation``: the on-disk layout of one backup, and the choice among several
+- ``generation``: the on-disk layout of one backup
+- ``lineage``, ``claims``: the installation that a restore creates, and its right to the backups
+- ``lines``: decides whether a store has diverged from its backups, and what follows from that
+- ``choice``: selects the backup to restore from a directory
 - ``blob_tree``: a directory of hard-linked or copied blobs
 - ``keys``: confirms a command's encryption keys
 - ``durability``: flushes a tree of new files to disk

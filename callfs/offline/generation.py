@@ -31,7 +31,9 @@ from pathlib import Path
 import msgspec
 
 from callfs.backends.localfs.identity import Identity, UnreadableIdentity, parse_identity
+from callfs.fs.changes.position import Position
 from callfs.metadata.export_format import End, Header
+from callfs.offline.claims import Claim
 from callfs.runtime.quantities import count_text
 
 UNFINISHED = "unfinished"
@@ -78,6 +80,32 @@ class BackupEncryption(msgspec.Struct, frozen=True):
     entries: int
 
 
+class Line(msgspec.Struct, frozen=True, omit_defaults=True):
+    """
+    The part of a manifest that tells which backups it continues; see :mod:`callfs.offline.lines`.
+
+    :param serial: the backup's place among all backups of the store in its directory or repository.
+    :param number: the serial number of the line's first backup.
+    :param changed: that of the line's first backup that had the present tree.
+    :param takeover: that of the backup with which the line last took over, or 0.
+    :param is_forced: whether that was because of ``--take-over``.
+    :param is_diverged: whether another line was the owner when this backup was made.
+    :param inherits: the lines from which this one began, each with the serial number of its last such backup.
+    :param spared: the ``at`` of each backup with changes that this line lacks, if ``inherits`` does not protect it.
+    :param passed: the checksum of each other line's last change to the tree, if the store has gone through it.
+    """
+
+    serial: int
+    number: int
+    changed: int = 0
+    takeover: int = 0
+    is_forced: bool = False
+    is_diverged: bool = False
+    inherits: tuple[tuple[int, int], ...] = ()
+    spared: tuple[int, ...] = ()
+    passed: tuple[str, ...] = ()
+
+
 class About(msgspec.Struct, frozen=True, kw_only=True):
     """
     The manifest of a backup.
@@ -95,6 +123,7 @@ class About(msgspec.Struct, frozen=True, kw_only=True):
         While it matches, they need not be verified again.
     :param periods: the calendar rules of the rotation that follows this backup.
     :param settings_sha256: the digest of the encrypted settings, which can thus be verified without their key.
+    :param position: the position of the store. Releases before 0.7.0 recorded neither it, the claim nor the line.
     """
 
     instance_id: str
@@ -109,6 +138,9 @@ class About(msgspec.Struct, frozen=True, kw_only=True):
     periods: Periods = Periods()
     encryption: BackupEncryption | msgspec.UnsetType = msgspec.UNSET
     settings_sha256: str | msgspec.UnsetType = msgspec.UNSET
+    position: Position = Position()
+    claim: Claim = Claim()
+    line: Line | None = None
 
     @property
     def fingerprints(self) -> dict[int, str]:
@@ -150,6 +182,15 @@ def history(directory: Path, instance_id: str, store_id: str | None = None) -> d
     return dict(sorted(found.items(), key=lambda item: _position(item[1], found.values())))
 
 
+def backups_of(directory: Path, store_id: str) -> dict[Path, About]:
+    """Return the backups of all nodes of one store, with those of each node in order of creation."""
+    nodes = set()
+    for generation in generations(directory):
+        with suppress(NoBackup):
+            nodes.add(read_manifest(generation).instance_id)
+    return {path: about for node in sorted(nodes) for path, about in history(directory, node, store_id).items()}
+
+
 def _position(manifest: About, others: Iterable[About]) -> tuple[int, bool, int]:
     if manifest.sequence:
         return manifest.sequence, False, manifest.at
@@ -169,7 +210,7 @@ def newest_by_store(directory: Path) -> dict[str, Path]:
 def other_store_warnings(directory: Path, store_id: str) -> list[str]:
     """Return a warning for each other metadata store that has backups in a directory."""
     return [
-        f"Warning: {generation} is a backup of another metadata store, {other} ({_describe_size(generation)}), "
+        f"Warning: {generation} is a backup of another metadata store, {other} ({describe_size(generation)}), "
         "whose backups are never removed automatically. If this server has lost that data, restore it. Otherwise "
         "move that store's backups away."
         for other, generation in newest_by_store(directory).items()
@@ -195,43 +236,7 @@ def future_date_warnings(directory: Path, now: int) -> list[str]:
     ]
 
 
-def select_backup(directory: Path, instance_id: str, now: int, store_id: str | None = None) -> Path:
-    """
-    Return the backup to restore: the directory itself if it is a backup, or else the newest one in it.
-
-    :param instance_id: the node to restore. Its own backups and those of the cluster qualify. If there are none,
-        another node's backup is returned.
-    :param now: the current timestamp.
-    :param store_id: see :func:`history`.
-    :raises NoBackup: there is no backup, one that may be the newest cannot be read, or the backups that qualify
-        are of several metadata stores.
-    """
-    if (directory / MANIFEST).is_file():
-        return directory
-    kinds = [history(directory, instance_id, store_id), history(directory, CLUSTER, store_id)]
-    stores = {about.store_id: generation for kind in kinds for generation, about in kind.items()}
-    if len(stores := stores or newest_by_store(directory)) > 1:
-        choices = ", ".join(f"{each} ({_describe_size(each)})" for each in stores.values())
-        raise NoBackup(
-            f"the backups in {directory} are of several metadata stores, as happens if a server starts empty after "
-            f"losing its disk. Specify the directory of one backup. The newest of each store are: {choices}"
-        )
-    # The two kinds are numbered separately, so only the clock tells which was created last.
-    newest_kind = max(kinds, key=lambda kind: [each.at for each in kind.values()][-1:])
-    found, own = generations(directory), list(newest_kind)
-    if not found:
-        raise NoBackup(f"there is no completed backup in {directory}")
-    # A backup without a readable manifest has only its name, which proves it older only if the clock was right.
-    is_in_order = bool(own) and own == sorted(own) and not future_date_warnings(directory, now)
-    for generation in found[found.index(own[-1]) :] if is_in_order else found:
-        try:
-            read_manifest(generation)
-        except NoBackup as error:
-            raise NoBackup(f"{error}. {OLDER_BACKUP_HINT}") from error
-    return (own or found)[-1]
-
-
-def _describe_size(generation: Path) -> str:
+def describe_size(generation: Path) -> str:
     """Describe the size of a backup, from the last line of its metadata."""
     try:
         about = read_manifest(generation)

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import msgspec
 
+from callfs.fs.changes.position import POSITION_KEY, Position, as_record, from_record
 from callfs.metadata.export_format import Record, TableRecord
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import RecordKind
@@ -20,13 +21,30 @@ from callfs.metadata.records import RecordKind
 ORIGINAL = "original"
 """The ID of an installation that does not come from a restore."""
 _MAX_ANCESTORS = 100
+_MAX_SEEN = 100
+
+
+class Seen(msgspec.Struct, frozen=True):
+    """
+    The newest backups at the source of a restore. The restore knowingly gives up what they have in addition.
+
+    :param positions: the position of the newest backup of each line.
+    :param at: the time of the newest backup without a position, or 0.
+    """
+
+    positions: tuple[Position, ...] = ()
+    at: int = 0
+
+    def __add__(self, other: Seen) -> Seen:
+        return Seen((*self.positions, *other.positions)[-_MAX_SEEN:], max(self.at, other.at))
 
 
 class Lineage(msgspec.Struct, frozen=True):
-    """The ID of an installation, and the IDs of those from which it descends, oldest first."""
+    """The ID of an installation, the IDs of those from which it descends, oldest first, and what it replaces."""
 
     id: str = ORIGINAL
     ancestors: tuple[str, ...] = ()
+    seen: Seen = Seen()
 
 
 _LINEAGES = RecordKind("recovery", Lineage)
@@ -40,15 +58,18 @@ async def read_lineage(store: IMetadataStore) -> Lineage:
     return Lineage() if found is None else found.value
 
 
-def as_new_installation(records: Iterable[Record]) -> Iterator[Record]:
+def as_new_installation(records: Iterable[Record], seen: Seen) -> Iterator[Record]:
     """Yield the records of a backup, with the lineage of a new descendant."""
     parent = Lineage()
     for record in records:
         if isinstance(record, TableRecord) and record.key == LINEAGE_KEY:
             parent = msgspec.msgpack.decode(record.value, type=Lineage)
+        elif isinstance(record, TableRecord) and record.key == POSITION_KEY:
+            # The predecessor's rewind must not excuse this installation for lacking its later backups.
+            yield as_record(msgspec.structs.replace(from_record(record.value), rewind=""))
         else:
             yield record
-    child = Lineage(secrets.token_hex(8), (*parent.ancestors, parent.id)[-_MAX_ANCESTORS:])
+    child = Lineage(secrets.token_hex(8), (*parent.ancestors, parent.id)[-_MAX_ANCESTORS:], seen)
     yield TableRecord(key=LINEAGE_KEY, value=msgspec.msgpack.encode(child))
 
 

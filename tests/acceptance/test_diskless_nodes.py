@@ -158,7 +158,7 @@ def test_a_rolling_upgrade_from_format_4(tmp_path, settings, kind, format_4_code
         assert "node_outdated" not in run(new, "status", "--json")
         late = add_released().launch()
         assert not late.wait_ready()
-        assert {"postgres": "created by a newer CallFS", "redis": "has format '7'"}[kind] in late.tail()
+        assert {"postgres": "created by a newer CallFS", "redis": "has format '8'"}[kind] in late.tail()
 
 
 def test_slow_statistics_leave_the_node_ready(tmp_path, settings):

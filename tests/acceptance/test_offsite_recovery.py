@@ -101,7 +101,7 @@ def largest_pack(provider):
     return max(provider.directory.glob("data/*/*"), key=os.path.getsize)
 
 
-@follows_advice("callfs.jobs.health.offsite", "the server to keep")
+@follows_advice("callfs.jobs.health.second_copy", "the server to keep")
 def test_a_takeover_and_its_reversal(site, new_node):
     run("backup", site, site.node)
     assert "takes over" in run("restore", site, new := new_node())
@@ -284,7 +284,7 @@ def test_a_path_needs_only_its_own_content(site, provider, monkeypatch, version,
         "restore --snapshot=1",
         "restore --allow-damage",
         "restore --offsite=file --path=/a --allow-damage",
-        "backup --take-over",
+        "backup --verify --take-over",
         "backup --offsite-verify-every=0",
         "backup --offsite=file --prune --keep=1 --take-over",
     ],

@@ -9,5 +9,6 @@ The model test of durability. It runs the real engine of several nodes through s
 - ``clients``, ``faults``, ``bad_year``, ``guards`` and ``encryption``: the steps of a history
 - ``history``: chooses the steps
 
-``workday`` is the model test of sharing, history and quotas. ``seeds`` selects the seeds of both.
+``workday`` is the model test of sharing, history and quotas. ``copies`` is that of the backups of several
+copies of a store. ``seeds`` selects the seeds of all.
 """

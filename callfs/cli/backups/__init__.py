@@ -4,6 +4,7 @@ The options and output of ``callfs backup`` and ``callfs restore``. :mod:`callfs
 - ``backup``, ``order``: the command, and its parsed options
 - ``creating``, ``pruning``, ``verifying``: its three modes
 - ``report``, ``recording``: its results, for the terminal and for the status
+- ``divergence``: its report of other copies of the store
 - ``offsite``: sends a backup to a restic repository
 - ``restore``: restores a node or a path
 - ``restore_checks``: checks the restored node

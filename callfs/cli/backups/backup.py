@@ -110,7 +110,8 @@ def _calendar_option(name: str, periods: str) -> Callable[[F], F]:
 @click.option(
     "--take-over",
     is_flag=True,
-    help="With --offsite: take the repository back from a restored installation. This run removes no snapshot.",
+    help="Make this store the one that restores use, if another copy backs up to DIR or the repository too. This "
+    "run removes no snapshot.",
 )
 @key_file_option
 @json_report()
@@ -154,17 +155,20 @@ def backup(
     verified one. Backups of other metadata stores are never removed. Old backups are removed after the new one is
     complete, or before if the disk is full.
 
+    A store that does not continue the newest backup, such as a clone or a reverted snapshot, has diverged. It is
+    still backed up, and removes only its own backups, but the command fails until --take-over.
+
     While encryption is enabled, all content and metadata in the backup are encrypted. The key file is never saved.
 
     Run the command as the daemon's user. --verify needs no node or configuration, only any keys of the backups. It
     skips a backup whose key is missing or wrong, and then exits with status 2.
 
-    The JSON report has path, files, bytes, blobs, unread_blobs, omitted_s3_files, lost and removed_backups.
-    --offsite adds snapshot, sent_files, sent_bytes and removed_snapshots. With --verify, the list backups has each
-    one's path and intact.
+    The JSON report has path, files, bytes, blobs, unread_blobs, omitted_s3_files, lost, removed_backups and
+    diverged. --offsite adds snapshot, sent_files, sent_bytes and removed_snapshots. With --verify, the list backups
+    has each one's path and intact.
 
-    Exit status: 0 on success, 1 on failure or if the content of some files is missing or damaged, 2 on a usage or
-    configuration error.
+    Exit status: 0 on success, 1 on failure, if the store has diverged or if the content of some files is missing or
+    damaged, 2 on a usage or configuration error.
     """
     directory = Path(folder)
     rules = {
@@ -182,8 +186,10 @@ def backup(
     if offsite and verify:
         raise click.UsageError("--offsite cannot be combined with --verify; each backup checks the repository")
     # The unit passes an empty --offsite after 'callfs setup --no-offsite', and must still make its local backup.
-    if (take_over and not offsite) or (offsite_verify_every is not None and offsite is None):
-        raise click.UsageError("--take-over and --offsite-verify-every require --offsite")
+    if offsite_verify_every is not None and offsite is None:
+        raise click.UsageError("--offsite-verify-every requires --offsite")
+    if verify and take_over:
+        raise click.UsageError("--take-over cannot be combined with --verify, which makes no backup")
     if prune and (take_over or offsite_verify_every is not None):
         raise click.UsageError("--prune cannot be combined with --take-over or --offsite-verify-every")
     if prune and not given:
@@ -233,6 +239,7 @@ def backup(
         keys=command_keys(config),
         settings=settings,
         offsite=remote,
+        takes_over=take_over,
         omits_secrets=not (include_secrets or include_settings),
     )
     if prune and remote is None:
@@ -250,10 +257,10 @@ async def _prune_repository(order: Order, store: IMetadataStore, reactor: Any, p
         )
     try:
         await store.open(expected_id=read_manifest(series[-1]).store_id)
-        lineage = await read_lineage(store)
+        installation = (await read_lineage(store)).id
     except (CallFSError, StartupError, OSError):  # a full disk can be the cause, and the reason for pruning
         if (recorded := order.offsite.last_sender()) is None:
             raise
-        lineage = recorded
+        installation = recorded
     rules = order.keep, order.periods or Periods(), order.include_s3 is None
-    await ThreadRunner(reactor, pool).run(order.offsite.prune, series[-1], lineage, *rules)
+    await ThreadRunner(reactor, pool).run(order.offsite.prune, series[-1], installation, *rules)

@@ -20,8 +20,9 @@ from callfs.backends.localfs.backup_hold import BackupInProgress, hold_deleted_b
 from callfs.backends.localfs.identity import Identity
 from callfs.backends.localfs.root import DataDirectory
 from callfs.backends.peer.tls import UnusableCertificates
+from callfs.cli.backups.divergence import Diverged, read_copy, review_directory
 from callfs.cli.backups.order import Order
-from callfs.cli.backups.pruning import advise_after_pruning, prune, rotate
+from callfs.cli.backups.pruning import advise_after_pruning, prune_for, rotate
 from callfs.cli.backups.recording import BackupFailed, record_exception, record_in_store, record_success
 from callfs.cli.backups.report import report_cluster, report_node
 from callfs.cli.connect import connect
@@ -48,7 +49,7 @@ from callfs.offline.generation import (
     NoBackup,
 )
 from callfs.offline.keys import confirm_directory
-from callfs.offline.lineage import read_lineage
+from callfs.offline.lines import Copy
 from callfs.offline.reporting import CommandFailed
 from callfs.offline.saved_secrets import omitted_secrets_note
 from callfs.runtime.fair_queue import Queues
@@ -60,6 +61,8 @@ from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND
 from callfs.storage.settings import EngineSettings
 from callfs.storage.upload_slots import LocalSlots
 from callfs.telemetry.metrics import Metrics
+
+_ReadCopy = Callable[[], Awaitable[Copy]]
 
 
 @dataclass(frozen=True)
@@ -80,7 +83,10 @@ async def create_backup(
 ) -> None:
     """Create a backup, remove old ones, and send it off-site."""
     jobs, is_cluster = ThreadRunner(reactor, pool), order.instance_id == CLUSTER
-    attempt = partial(_back_up_cluster if is_cluster else _back_up_node, store, reactor, pool, config, order)
+    copy_now = partial(read_copy, store, reactor, config, order.directory, order.instance_id)
+    attempt = partial(
+        _back_up_cluster if is_cluster else _back_up_node, store, reactor, pool, config, order, copy_now
+    )
     holds, started_at = BucketHolds(config, store, jobs, wall_clock), wall_clock()
     has_bucket, hold_error = config.backend.s3_bucket_name is not None, None
     try:
@@ -89,8 +95,9 @@ async def create_backup(
         await store.open(expected_id=None if identity is None else identity.store_id)
         if has_bucket:
             hold_error = await _error_of(holds.add(started_at))
-        created, removed = await _making_room(attempt, jobs, config, order)
-        record(lost=sorted(created.lost))
+        created, removed = await _making_room(attempt, copy_now, jobs, config, order, store.store_id)
+        record(lost=sorted(created.lost), diverged=False)
+        diverged = await jobs.run(review_directory, config, created.generation)
         needs_bucket = bool(created.builder.inventory.in_s3) and not order.include_s3
         if not created.lost:
             last = record_success(config, created.generation, created.builder.inventory)
@@ -110,10 +117,14 @@ async def create_backup(
         await record_in_store(config, store, order.directory, failure)
     elif order.omits_secrets:
         click.echo(omitted_secrets_note(config))
+    if diverged is not None:
+        await record_in_store(config, store, order.directory, diverged)
+    problems = [each for each in (failure, diverged) if each is not None]
     if order.offsite is not None:
+        assert created.builder.copy is not None
         send = partial(
             order.offsite.run,
-            lineage=await read_lineage(store),
+            copy=created.builder.copy,
             keep=order.keep,
             has_own_rules=order.periods is not None,
             is_complete=failure is None,
@@ -123,11 +134,12 @@ async def create_backup(
             await jobs.run(send, created.generation)
         except CommandFailed as error:
             await record_in_store(config, store, order.directory, error)
-            raise CommandFailed(
-                f"{error}. The local backup was made{f', but {failure}' if failure else ''}"
-            ) from None
-    if failure is not None:
-        raise failure
+            if isinstance(error, Diverged):  # its advice also covers the directory
+                raise CommandFailed(f"{failure}. Also, {error}" if failure else str(error)) from None
+            but = f", but {'. Also, '.join(map(str, problems))}" if problems else ""
+            raise CommandFailed(f"{error}. The local backup was made{but}") from None
+    if problems:
+        raise problems[0] if len(problems) == 1 else CommandFailed(". Also, ".join(map(str, problems)))
 
 
 async def _error_of(step: Awaitable[None]) -> Exception | None:
@@ -166,7 +178,12 @@ def _incomplete(count: int, is_cluster: bool, removed: int) -> BackupFailed:
 
 
 async def _making_room(
-    attempt: Callable[[], Awaitable[_Created]], jobs: ThreadRunner, config: Config, order: Order
+    attempt: Callable[[], Awaitable[_Created]],
+    copy_now: _ReadCopy,
+    jobs: ThreadRunner,
+    config: Config,
+    order: Order,
+    store_id: str,
 ) -> tuple[_Created, int]:
     """
     Create a backup. If its disk is full, first remove the backups that the rules no longer select.
@@ -182,7 +199,7 @@ async def _making_room(
             if not space.is_full_error(error, directory):
                 raise
         try:
-            count = await jobs.run(prune, config, order)
+            count = await jobs.run(prune_for, config, order, await copy_now(), store_id)
         except BackupInProgress as error:
             raise CommandFailed(str(error)) from error
         if not (count or has_leftovers):
@@ -208,7 +225,7 @@ def _identity(config: Config) -> Identity | None:
 
 
 async def _back_up_node(
-    store: IMetadataStore, reactor: Any, pool: ThreadPool, config: Config, order: Order
+    store: IMetadataStore, reactor: Any, pool: ThreadPool, config: Config, order: Order, copy_now: _ReadCopy
 ) -> _Created:
     async def in_thread(function: Callable[..., Any], *arguments: Any) -> Any:
         return await deferToThreadPool(reactor, pool, function, *arguments)
@@ -217,7 +234,7 @@ async def _back_up_node(
     root = config.backend.localfs_root_path
     identity = _identity(config)
     builder = BackupBuilder(order.directory, root, order.instance_id)
-    order.configure(builder)
+    order.configure(builder, copy_now)
     await builder.confirm_keys(store, order.keys)
 
     def collect_from_bucket() -> None:
@@ -247,7 +264,7 @@ async def _back_up_node(
 
 
 async def _back_up_cluster(
-    store: IMetadataStore, reactor: Any, pool: ThreadPool, config: Config, order: Order
+    store: IMetadataStore, reactor: Any, pool: ThreadPool, config: Config, order: Order, copy_now: _ReadCopy
 ) -> _Created:
     jobs, metrics, root = ThreadRunner(reactor, pool), Metrics(), config.backend.localfs_root_path
 
@@ -293,7 +310,7 @@ async def _back_up_cluster(
     )
     builder = ClusterBackup(context, order.directory, set_lease, bool(order.include_s3))
     builder.shares_node_backup = is_on_other_disk(order.directory, config.data_paths())
-    order.configure(builder)
+    order.configure(builder, copy_now)
     try:
         clients.configure_tls(config)
         generation = await builder.create()

@@ -25,10 +25,12 @@ from callfs.offline.backup.verify import verify_backups
 from callfs.offline.catalog import open_backup
 from callfs.offline.generation import NoBackup, name_for, read_manifest
 from callfs.offline.keys import confirm_backup
+from callfs.offline.lineage import Seen
+from callfs.offline.lines import seen_in
 from callfs.offline.offsite.download import Download, fetch, noting_damage, workspace
 from callfs.offline.offsite.repository import Repository, has_backend, with_files_beside
 from callfs.offline.offsite.restic import Restic
-from callfs.offline.offsite.snapshots import Snapshot, choice_warnings, select_snapshot, series_of
+from callfs.offline.offsite.snapshots import Snapshot, manifests_of, select_snapshot, series_of
 from callfs.offline.offsite.transfer import list_snapshots
 from callfs.offline.reporting import CommandFailed
 from callfs.runtime.clock import system_clock
@@ -56,12 +58,13 @@ class RemoteBackup:
     wanted: str | None
     directory: Path
 
-    def fetch_all(self, config: Config, allows_damage: bool) -> Path:
-        """Download and verify the whole backup, and return it."""
+    def fetch_all(self, config: Config, allows_damage: bool) -> tuple[Path, Seen]:
+        """Download and verify the whole backup. Return it, and the newest snapshots."""
         with self._open() as (restic, directory):
             if (pid := running_pid(config)) is not None:
                 raise CommandFailed(f"the daemon is running (pid {pid}); stop it first. Nothing was downloaded")
-            snapshot, keys = self._select(list_snapshots(restic, TERMINAL), config), command_keys(config)
+            snapshots = list_snapshots(restic, TERMINAL)
+            snapshot, keys = self._select(snapshots, config), command_keys(config)
             generation = directory / name_for(snapshot.about.at)
             if not generation.exists():
                 TERMINAL.say(f"Downloading the snapshot {snapshot} to {directory}...")
@@ -79,7 +82,7 @@ class RemoteBackup:
                     "--snapshot, or restore everything else with --allow-damage. To download it again, remove "
                     f"{generation}"
                 )
-            return generation
+            return generation, seen_in(manifests_of(snapshot.about, snapshots))
 
     @contextmanager
     def fetching_path(self, path: str, searches: bool, is_for_node: bool) -> Iterator[Path]:
@@ -98,7 +101,7 @@ class RemoteBackup:
                 )
             if searches:
                 series = series_of(chosen.about, snapshots)
-                candidates += [each for each in reversed(series) if each.position < chosen.position]
+                candidates += [each for each in reversed(series) if each.about.sequence < chosen.about.sequence]
             with (
                 private_directory(directory, f"{_PARTIAL}-{os.geteuid()}") as private,
                 workspace(restic, private, TERMINAL) as (place, _),
@@ -109,10 +112,8 @@ class RemoteBackup:
 
     def _select(self, snapshots: list[Snapshot], config: Config | None) -> Snapshot:
         node = None if config is None else config.instance_discovery.instance_id
-        snapshot = select_snapshot(snapshots, self.wanted, node)
+        snapshot = select_snapshot(snapshots, self.wanted, node, TERMINAL)
         record(snapshot=snapshot.id[:8])
-        for warning in choice_warnings(snapshot, snapshots):
-            TERMINAL.warn(f"Warning: {warning}.")
         return snapshot
 
     @contextmanager

@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import os
-import pwd
 import re
-import shlex
-import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import click
 from msgspec.structs import replace
 
-from callfs.cli.backups.recording import is_scheduled
+from callfs.cli.backups.divergence import Diverged, as_error, divergence_text, review
 from callfs.cli.interrupt import cleanup_on_signal
 from callfs.cli.json_report import record
 from callfs.cli.store_job import TERMINAL, format_error
@@ -22,18 +19,20 @@ from callfs.config.schema import Config
 from callfs.jobs.health.last_backup import last_scheduled, read_backups
 from callfs.jobs.health.offsite import OffsiteRecord, read_record, record_path, write_record
 from callfs.offline.generation import About, NoBackup, Periods, read_manifest
-from callfs.offline.lineage import ORIGINAL, Lineage
+from callfs.offline.lineage import ORIGINAL
+from callfs.offline.lines import Copy, is_diverged, previous_of
 from callfs.offline.offsite import transfer
 from callfs.offline.offsite.download import damage_mark
 from callfs.offline.offsite.repository import KEEP_ALL, Repository
 from callfs.offline.offsite.restic import Restic
 from callfs.offline.offsite.snapshots import (
     Snapshot,
-    TakenOver,
-    is_takeover,
+    manifests_of,
     next_snapshot,
     select_expired,
     series_of,
+    snapshot_of,
+    standing,
 )
 from callfs.offline.reporting import CommandFailed
 from callfs.runtime.clock import system_clock
@@ -65,7 +64,7 @@ class OffsiteBackup:
 
     :param repository_file: the file with restic's variables.
     :param verify_every: the number of runs that together read back the whole repository, or 0.
-    :param takes_over: whether to send even if another installation has taken over.
+    :param takes_over: whether this store becomes the owner in any case.
     :param is_deferred: whether to send nothing, because a restore is making this backup.
     :param is_cluster: whether the backups are those of the cluster.
     """
@@ -98,17 +97,17 @@ class OffsiteBackup:
         """Whether restic will read all content, which the local backup must therefore verify."""
         return self._record_path is not None and self._record.at is None
 
-    def last_sender(self) -> Lineage | None:
+    def last_sender(self) -> str | None:
         """Return the installation that made this node's last attempt, if that is recorded."""
         if (known := read_record(self._record_path)) is None:
             return None
-        return Lineage(known.installation or ORIGINAL)
+        return known.installation or ORIGINAL
 
     def run(
         self,
         generation: Path,
         *,
-        lineage: Lineage,
+        copy: Copy,
         keep: int,
         has_own_rules: bool,
         is_complete: bool,
@@ -121,8 +120,9 @@ class OffsiteBackup:
         :param is_complete: whether no content is missing. Otherwise the backup is sent, but displaces no other.
         :param has_gap: see :func:`select_expired`.
         :raises CommandFailed: one of the steps has failed, which has been recorded.
+        :raises Diverged: they have succeeded, but another copy of the store owns the snapshots.
         """
-        self._record = replace(self._record, installation=lineage.id)
+        self._record = replace(self._record, installation=copy.lineage.id)
         with suppress(OSError):  # a full data disk is no reason not to send
             self._save()
         if self._record.is_deferred:
@@ -132,14 +132,18 @@ class OffsiteBackup:
             about = read_manifest(generation)
             with self._open(generation.parent) as restic:
                 snapshots = transfer.list_snapshots(restic)
-                new = next_snapshot(about, lineage, snapshots, self._takes_over)
+                new = next_snapshot(about, copy, snapshots, self._takes_over)
                 new = new._replace(is_complete=is_complete, has_gap=has_gap)
                 new = _send(restic, generation, new, snapshots, has_own_rules)
-                self._record = replace(self._record, at=about.at if is_complete else self._record.at, take_back="")
+                assert new.about.line is not None
+                at = about.at if is_complete else self._record.at
+                self._record = replace(self._record, at=at, line=new.about.line.number)
                 self._check(restic, new, damage_mark(restic, generation.parent))
-                snapshots = _owned_snapshots(restic, about, lineage)  # the upload may have taken hours
+                snapshots = transfer.list_snapshots(restic)  # the upload may have taken hours
+                own = self._standing(new.about, copy.lineage.id, snapshots)
+                diverged = self._review(own, snapshots, generation.parent)
                 if is_complete and not (restic.repository.keeps_all or self._takes_over):
-                    expired = self._select_expired(about, snapshots, keep, new.about.periods, has_gap)
+                    expired = self._select_expired(own, snapshots, keep, new.about.periods, has_gap)
                     transfer.remove(restic, expired)
                     _report_removed(len(expired))
             self._save()
@@ -147,6 +151,23 @@ class OffsiteBackup:
             raise CommandFailed(
                 f"the off-site backup failed: {self._record_failure(error, generation.parent)}"
             ) from error
+        if diverged is not None:
+            raise Diverged(f"in {self._record.repository}, {diverged}")
+
+    def _standing(self, about: About, installation: str, snapshots: list[Snapshot]) -> About:
+        if (own := standing(about, installation, self._record.line, snapshots)) is None:
+            raise CommandFailed(
+                "no snapshot was removed, because this restored installation has not taken over the repository "
+                "yet. Send a backup first. If there is no room for that, use 'restic forget --prune'"
+            )
+        return own
+
+    def _review(self, own: About, snapshots: list[Snapshot], backups: Path) -> Diverged | None:
+        found = review(own, manifests_of(own, snapshots), _namer(snapshots), backups, "use 'restic forget'")
+        self._record = replace(self._record, take_back="", second_writer=found)
+        if found is not None and found.is_diverged:
+            self._record = replace(self._record, failure=found.text, take_back=found.command, second_writer=None)
+        return as_error(found)
 
     def _select_expired(
         self, about: About, snapshots: list[Snapshot], keep: int, periods: Periods, has_gap: bool
@@ -170,10 +191,8 @@ class OffsiteBackup:
 
     def _record_failure(self, error: Exception, backups: Path) -> str:
         """Record an error for the status, and return its message with any advice."""
-        cause, take_back = _as_text(format_error(error)), ""
-        if isinstance(error, TakenOver):
-            take_back = _as_text(_take_back_command(backups))
-        elif _DOWNLOAD_LIMIT.search(cause):
+        cause = _as_text(format_error(error))
+        if _DOWNLOAD_LIMIT.search(cause):
             cause += (
                 ". If the provider limits downloads, raise that limit, or check less with --offsite-verify-every"
             )
@@ -182,12 +201,12 @@ class OffsiteBackup:
             command = f"callfs backup{scope} --prune --keep N --offsite {self._file} {backups}"
             cause += f". If the repository is full, enlarge it, or keep fewer snapshots with '{command}'"
         is_damaged = self._record.is_damaged or isinstance(error, transfer.RepositoryDamaged)
-        self._record = replace(self._record, failure=cause, is_damaged=is_damaged, take_back=take_back)
+        self._record = replace(self._record, failure=cause, is_damaged=is_damaged, take_back="")
         with suppress(OSError):
             self._save()
-        return f"{cause}. To reverse that, run '{take_back}'" if take_back else cause
+        return cause
 
-    def prune(self, newest: Path, lineage: Lineage, keep: int, periods: Periods, counts_s3: bool) -> None:
+    def prune(self, newest: Path, installation: str, keep: int, periods: Periods, counts_s3: bool) -> None:
         """Apply rules to the series of a local backup, without sending anything."""
         with self._open(newest.parent) as restic:
             if restic.repository.keeps_all:
@@ -199,9 +218,14 @@ class OffsiteBackup:
             about = read_manifest(newest)
             recorded = [each for each in read_backups(self._config) if each.at == about.at]
             has_gap = counts_s3 or any(each.files_elsewhere for each in recorded)
-            expired = self._select_expired(about, _owned_snapshots(restic, about, lineage), keep, periods, has_gap)
+            snapshots = transfer.list_snapshots(restic)
+            own = self._standing(replace(about, line=None), installation, snapshots)
+            expired = self._select_expired(own, snapshots, keep, periods, has_gap)
             transfer.make_room(restic, expired)
         _report_removed(len(expired))
+        if is_diverged(own):
+            reason = divergence_text(own, manifests_of(own, snapshots), _namer(snapshots))
+            raise Diverged(f"{reason}. Only the snapshots that this server has sent since then were pruned")
 
     @contextmanager
     def _open(self, backups: Path) -> Iterator[Restic]:
@@ -223,34 +247,16 @@ def _send(
 ) -> Snapshot:
     series = series_of(new.about, snapshots)
     same_form = [each for each in series if each.about.instance_id == new.about.instance_id]
-    previous = next(reversed(same_form or series), None)
+    previous = previous_of(new.about, [each.about for each in same_form or series])
     if previous is not None and not has_own_rules:
-        new = new._replace(about=replace(new.about, periods=previous.about.periods))
-    sent = transfer.send(restic, generation, new, previous)
+        new = new._replace(about=replace(new.about, periods=previous.periods))
+    sent = transfer.send(restic, generation, new, None if previous is None else snapshot_of(previous, series))
     _report(restic.repository, sent)
-    if is_takeover(new, snapshots):
-        TERMINAL.say("This installation has taken over the repository. Restores now use its snapshots.")
     return sent.snapshot
 
 
-def _owned_snapshots(restic: Restic, about: About, lineage: Lineage) -> list[Snapshot]:
-    """Return all snapshots, or raise :class:`CommandFailed` unless this installation may expire its store's."""
-    snapshots = transfer.list_snapshots(restic)
-    if is_takeover(next_snapshot(about, lineage, snapshots), snapshots):
-        raise CommandFailed(
-            "no snapshot was removed, because this restored installation has not taken over the repository yet. "
-            "Send a backup first. If there is no room for that, use 'restic forget --prune'"
-        )
-    return snapshots
-
-
-def _take_back_command(backups: Path) -> str:
-    """Return the running command with ``--take-over``, so that its backup has the usual content and rules."""
-    command = ["callfs", *sys.argv[1:], "--take-over"]
-    if is_scheduled(backups):
-        with suppress(KeyError):
-            command = ["runuser", "-u", pwd.getpwuid(os.geteuid()).pw_name, "--", *command]
-    return shlex.join(command)
+def _namer(snapshots: list[Snapshot]) -> Callable[[About], str]:
+    return lambda about: f"the snapshot {snapshot_of(about, snapshots)}"
 
 
 def _as_text(text: str) -> str:

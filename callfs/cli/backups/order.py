@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -11,6 +12,7 @@ from callfs.offline.backup.unfinished import UnfinishedBackup
 from callfs.offline.generation import (
     Periods,
 )
+from callfs.offline.lines import Copy
 from callfs.offline.saved_secrets import SavedSecrets
 from callfs.offline.saved_settings import SettingsOrder
 
@@ -35,9 +37,10 @@ class Order:
     settings: SettingsOrder | None
     omits_secrets: bool
     offsite: OffsiteBackup | None = None
+    takes_over: bool = False
 
-    def configure(self, builder: UnfinishedBackup) -> None:
+    def configure(self, builder: UnfinishedBackup, read_copy: Callable[[], Awaitable[Copy]]) -> None:
         """Pass the options on to the builder of the backup."""
         builder.secrets, builder.verify_every, builder.periods = self.secrets, self.verify_every, self.periods
-        builder.settings = self.settings
-        builder.excludes_s3 = self.include_s3 is False
+        builder.settings, builder.takes_over = self.settings, self.takes_over
+        builder.excludes_s3, builder.read_copy = self.include_s3 is False, read_copy

@@ -21,10 +21,14 @@ from callfs.offline.backup.rotation import prune_backups
 from callfs.offline.backup.unfinished import UnfinishedBackup
 from callfs.offline.generation import (
     CLUSTER,
+    About,
     NoBackup,
+    backups_of,
+    history,
     read_identity,
     read_manifest,
 )
+from callfs.offline.lines import Copy, acting_as, place
 from callfs.offline.reporting import CommandFailed
 from callfs.runtime.disk_space import describe_free_space
 
@@ -38,14 +42,29 @@ def rotate(config: Config, order: Order, created: Path) -> int:
     return removed
 
 
-def prune(config: Config, order: Order) -> int:
-    """Apply the rules without a new backup, and return the number of removed ones. This needs no free space."""
+def prune_for(config: Config, order: Order, copy: Copy, store_id: str) -> int:
+    """Like :func:`prune`, for a store whose backup did not fit."""
+    planned = About(instance_id=order.instance_id, store_id=store_id, at=0)
+    return prune(config, order, place(planned, copy, list(backups_of(order.directory, store_id).values())))
+
+
+def prune(config: Config, order: Order, own: About | None = None) -> int:
+    """
+    Apply the rules without a new backup, and return the number of removed ones. This needs no free space.
+
+    :param own: the manifest that has the store's line. It defaults to the line of the store's recorded backup.
+    """
     UnfinishedBackup(order.directory, config.backend.localfs_root_path, order.instance_id).discard()
     store_id = None
     if (root := config.backend.localfs_root_path) is not None:
         store_id = read_identity(root).store_id
     # The newest backup may lack content, unlike a recorded one.
-    return _remove(config, order, None, store_id, [Path(each.destination) for each in read_backups(config)])
+    recorded = [Path(each.destination) for each in sorted(read_backups(config), key=lambda each: each.at)]
+    if own is None and store_id is not None and (series := history(order.directory, order.instance_id, store_id)):
+        lines = {path.resolve(): about.line for path, about in series.items()}
+        line = next(filter(None, (lines.get(each.resolve()) for each in reversed(recorded))), None)
+        own = acting_as(list(series.values()), None if line is None else line.number)
+    return _remove(config, order, None, store_id, recorded, own)
 
 
 def run_prune(config: Config, order: Order) -> int:
@@ -76,13 +95,21 @@ def advise_after_pruning(order: Order, needed: int = 0) -> space.Advice:
     return space.advise(directory, order.instance_id, needed, held)
 
 
-def _remove(config: Config, order: Order, created: Path | None, store_id: str | None, spared: list[Path]) -> int:
+def _remove(
+    config: Config,
+    order: Order,
+    created: Path | None,
+    store_id: str | None,
+    spared: list[Path],
+    own: About | None = None,
+) -> int:
     has_grown = order.instance_id == CLUSTER and is_scheduled(order.directory)
     removed = prune_backups(
         order.directory,
         order.keep,
         order.instance_id,
         created=created,
+        own=own,
         store_id=store_id,
         periods=order.periods,
         spared=spared,

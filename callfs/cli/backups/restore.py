@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import click
+import msgspec
 from twisted.python.threadpool import ThreadPool
 
 from callfs.cli.backups.from_repository import RemoteBackup
@@ -30,6 +31,7 @@ from callfs.daemon.storage import build_shared_bucket
 from callfs.encryption.keys import Keyring
 from callfs.errors import KeysUnusable
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.offline.choice import select_backup
 from callfs.offline.generation import (
     CLUSTER,
     MANIFEST,
@@ -40,9 +42,9 @@ from callfs.offline.generation import (
     other_store_warnings,
     read_identity,
     read_manifest,
-    select_backup,
 )
 from callfs.offline.keys import confirm_directory
+from callfs.offline.lineage import Seen
 from callfs.offline.reporting import CommandFailed
 from callfs.offline.restore.base import RestoreOptions
 from callfs.offline.restore.bucket import BucketTarget
@@ -57,8 +59,8 @@ from callfs.storage.placement.rules import S3_BACKEND
 from callfs.telemetry.metrics import Metrics
 
 _TAKEOVER_NOTE = (
-    "If the original has an off-site repository, this installation's first backup there takes over that "
-    "repository. In a trial, send none."
+    "This installation's first backup takes over the original's directory or repository, unless the original has "
+    "backed up further changes by then. If this is a test, make none."
 )
 _CHECK_ONLY = Options(deep=False, repair=False, remove_lost=False, adopt_root=False, force=False, backend="localfs")
 
@@ -73,6 +75,13 @@ class _BackupDirectory(click.Path):
             return super().convert(value, param, ctx)
         except click.BadParameter as error:
             self.fail(f"{error.message} DIR is a backup on this machine.\n{history_hint(str(value))}", param, ctx)
+
+
+def _parse_seen(_context: click.Context, _parameter: click.Parameter, text: str | None) -> Seen:
+    try:
+        return Seen() if text is None else msgspec.json.decode(text, type=Seen)
+    except msgspec.DecodeError as error:
+        raise click.BadParameter(str(error)) from None
 
 
 @click.command()
@@ -120,6 +129,7 @@ class _BackupDirectory(click.Path):
 )
 @click.option("--snapshot", metavar="ID", help="With --offsite: the snapshot to restore, instead of the newest.")
 @click.option("--allow-damage", is_flag=True, help="With --offsite: continue if some files are damaged there.")
+@click.option("--seen", hidden=True, callback=_parse_seen)  # "callfs setup" has downloaded the backup itself
 @click.argument("folder", metavar="DIR", type=_BackupDirectory(exists=True, file_okay=False, path_type=Path))
 @json_report()
 def restore(
@@ -136,9 +146,13 @@ def restore(
     offsite: Path | None,
     snapshot: str | None,
     allow_damage: bool,
+    seen: Seen,
 ) -> None:
     """
     Restore this node, or some files, from the backup DIR or from the newest backup in DIR.
+
+    If two copies of the store have been backed up, the command uses the one that took over, or else the only one
+    that has changed, and names the other. Otherwise it lists both, and restores nothing.
 
     A recently deleted or overwritten file needs no backup: see 'callfs trash restore' and 'callfs versions'.
 
@@ -197,14 +211,14 @@ def restore(
             if not (remote or (folder / MANIFEST).is_file() or generations(folder)):
                 click.echo(f"There is no backup in {folder}.\n{history_hint(str(folder))}", err=True)
         raise
-    options = RestoreOptions(deep, frozenset(() if nodes is None else nodes.split(",")), bucket_lost)
     keys = command_keys(loaded.config)
     if remote is not None:
-        folder = remote.fetch_all(loaded.config, allow_damage)
+        folder, seen = remote.fetch_all(loaded.config, allow_damage)
+    options = RestoreOptions(deep, frozenset(() if nodes is None else nodes.split(",")), bucket_lost, seen)
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
         config: Config = loaded.config
-        generation = select_backup(folder, config.instance_discovery.instance_id, wall_clock())
+        generation = select_backup(folder, config.instance_discovery.instance_id, wall_clock(), None, TERMINAL)
         manifest = read_manifest(generation)
         record(backup=str(generation))
         for warning in (

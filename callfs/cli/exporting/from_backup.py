@@ -18,10 +18,12 @@ from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.json_report import record
 from callfs.cli.keys import command_keys, keys_as_usage
 from callfs.cli.options import config_path, load_configuration
+from callfs.cli.store_job import TERMINAL
 from callfs.config.schema import Config
 from callfs.encryption.keys import Keyring
 from callfs.errors import KeysUnusable
 from callfs.offline.catalog import open_backup
+from callfs.offline.choice import select_backup
 from callfs.offline.content import ContentReader
 from callfs.offline.generation import (
     CLUSTER,
@@ -33,7 +35,6 @@ from callfs.offline.generation import (
     other_store_warnings,
     read_identity,
     read_manifest,
-    select_backup,
 )
 from callfs.offline.keys import confirm_backup, confirm_directory
 
@@ -134,7 +135,9 @@ def _select(backups: Path, config: Config | None, is_for_node: bool) -> Path:
         raise NoBackup(f"the backups in {backups} are of {kind}; specify the directory of one backup")
     nodes = [CLUSTER, *(each.instance_id for each in manifests if each.instance_id != CLUSTER)]
     own = None if config is None else config.instance_discovery.instance_id
-    generation = select_backup(backups, own if own and own in nodes else nodes[-1], now, next(iter(stores), None))
+    generation = select_backup(
+        backups, own if own and own in nodes else nodes[-1], now, next(iter(stores), None), TERMINAL
+    )
     others = other_store_warnings(backups, read_manifest(generation).store_id)
     for warning in (*future_date_warnings(backups, now), *others):
         click.echo(warning, err=True)

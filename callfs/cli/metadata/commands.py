@@ -25,6 +25,7 @@ from callfs.cli.output import count_text
 from callfs.cli.store_job import TERMINAL, job_environment, run_with_store
 from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
+from callfs.fs.changes.position import exported_record, read_position
 from callfs.ids import is_blob_id
 from callfs.metadata.export.copy_store import encryption_in, export_metadata
 from callfs.metadata.export.reader import ExportReader
@@ -93,6 +94,7 @@ def export_command(file: str) -> None:
                 advance,
                 finder.file_of,
                 lambda each: keys.confirm(each.fingerprints),
+                exported_record(await read_position(store)),
             )
         click.echo(f"Exported {_format_counts(counts)}.", err=True)
         if encryption.fingerprints:

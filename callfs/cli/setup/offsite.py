@@ -23,6 +23,8 @@ from callfs.config.schema import Config
 from callfs.encryption.keys import Keyring
 from callfs.jobs.health.offsite import read_record, record_path
 from callfs.offline.generation import name_for
+from callfs.offline.lineage import Seen
+from callfs.offline.lines import seen_in
 from callfs.offline.offsite import transfer
 from callfs.offline.offsite.download import fetch, fetch_description, noting_damage
 from callfs.offline.offsite.repository import (
@@ -38,7 +40,7 @@ from callfs.offline.offsite.repository import (
     with_files_beside,
 )
 from callfs.offline.offsite.restic import Restic
-from callfs.offline.offsite.snapshots import Snapshot, choice_warnings, select_snapshot, series_of
+from callfs.offline.offsite.snapshots import Snapshot, manifests_of, select_snapshot, series_of
 from callfs.offline.reporting import CommandFailed, Reporter
 from callfs.runtime.durable_files import replace_durably
 
@@ -279,18 +281,16 @@ def summary(repository: Repository, config: Config, config_file: Path) -> Iterat
         yield "Before a restore, install them for both root and that user."
 
 
-def find_snapshot(repository: Repository, wanted: str | None, report: Reporter) -> Snapshot:
+def find_snapshot(repository: Repository, wanted: str | None, report: Reporter) -> tuple[Snapshot, Seen]:
     """
-    Return the snapshot to restore, and warn of those that it passes over. Nothing is changed.
+    Return the snapshot to restore and the newest ones, and warn of those that it passes over. Nothing is changed.
 
     :raises WrongAnswer: the repository cannot be opened, or has no such snapshot.
     """
     with _wrong_answer(f"cannot restore from {repository}: "):
         snapshots = transfer.list_snapshots(Restic(repository, seconds=_PROBE_SECONDS, is_probe=True), report)
-        chosen = select_snapshot(snapshots, wanted)
-    for warning in choice_warnings(chosen, snapshots):
-        report.warn(f"Warning: {warning}.")
-    return chosen
+        chosen = select_snapshot(snapshots, wanted, None, report)
+    return chosen, seen_in(manifests_of(chosen.about, snapshots))
 
 
 def snapshots_like(repository: Repository, snapshot: Snapshot) -> list[Snapshot]:
@@ -301,7 +301,7 @@ def snapshots_like(repository: Repository, snapshot: Snapshot) -> list[Snapshot]
 def earlier_snapshot(repository: Repository, snapshot: Snapshot) -> Snapshot | None:
     """Return the same server's latest snapshot before another that lacked no content when it was sent."""
     series = snapshots_like(repository, snapshot)
-    earlier = [each for each in series if each.is_complete and each.position < snapshot.position]
+    earlier = [each for each in series if each.is_complete and each.about.sequence < snapshot.about.sequence]
     return earlier[-1] if earlier else None
 
 

@@ -15,8 +15,9 @@ The records are ``job/epoch/<number>``. Each takes about 70 bytes, and none is e
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
+from typing import NamedTuple
 
 import msgspec
 
@@ -25,7 +26,7 @@ from callfs.fs.feed_entries import Cursor, latest_cursor, read_after
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.feed import name_of
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.metadata.records import RecordKind, SetRecord
+from callfs.metadata.records import RecordKind, Row, SetRecord, prefix_range
 
 _MAX_ATTEMPTS = 100
 _MAX_INTERRUPTED = 20
@@ -47,6 +48,21 @@ class _Epoch(msgspec.Struct, frozen=True, array_like=True):
 
 
 _EPOCHS = RecordKind("job/epoch", _Epoch)
+EPOCH_KEYS = prefix_range(_EPOCHS.prefix)
+
+
+class Span(NamedTuple):
+    """
+    The part of the feed that belongs to an epoch. If a limit was not recorded, the span is wider than the truth.
+
+    :param token: the random part of the epoch's ID.
+    :param start: the position before its first entry.
+    """
+
+    number: int
+    token: str
+    start: int
+    end: int
 
 
 async def begin_epoch(
@@ -99,6 +115,22 @@ async def current_epoch(store: IMetadataStore) -> str | None:
     """Return the ID of the current epoch, or ``None`` if none has begun."""
     last = await _EPOCHS.read_last(store)
     return None if last is None else last.value.id
+
+
+async def read_spans(store: IMetadataStore, count: int, feed_end: int) -> list[Span]:
+    """Return the last epochs, oldest first."""
+    return spans_of(reversed(await store.records(*EPOCH_KEYS, count, True)), feed_end)
+
+
+def spans_of(rows: Iterable[Row], feed_end: int) -> list[Span]:
+    """Return the spans for records of epochs that are in order."""
+    spans, end = [], feed_end
+    for each in reversed(_EPOCHS.decode(list(rows))):
+        epoch, number = each.value, int(each.name)
+        spans.append(Span(number, epoch.id.partition("-")[2], epoch.position or 0, end))
+        if epoch.position is not None and epoch.last_rewind != number:
+            end = epoch.position
+    return spans[::-1]
 
 
 async def check_epoch(store: IMetadataStore, epoch_id: str, cursor: Cursor) -> None:

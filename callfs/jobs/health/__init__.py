@@ -6,6 +6,7 @@ knowledge is never reported as safe. The main process assesses redundancy and as
 the daemon is down, the commands run the checks of the machine in their own process.
 
 - ``stored_backups``: the backups that diskless nodes have made
+- ``second_copy``: the record that a backup has met another copy of the store
 - ``last_backup``: the record that a verified backup leaves on its node
 - ``backups``: the age of the last backup of the whole store
 - ``coverage``: what the newest backup cannot restore

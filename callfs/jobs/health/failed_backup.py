@@ -9,7 +9,7 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from callfs.config.schema import Config
-from callfs.jobs.health import offsite
+from callfs.jobs.health import offsite, second_copy
 from callfs.jobs.health.backups import check_backups, check_scheduled_backup
 from callfs.jobs.health.last_backup import last_failure_at, read_backups, record_failure
 from callfs.storage.finding_codes import Code, Kind, about
@@ -59,6 +59,9 @@ def _recorded(config: Config, now: float) -> Iterator[Finding]:
         failed = [each for each in read_backups(config) if each.failure]
         if (finding := check_backups({node: failed}, [node], timestamp, max_age, False)[0]).needs_action:
             yield finding
+    for path in second_copy.record_paths(config):
+        if abs(now - path.stat().st_mtime) < _SAME_RUN_SECONDS:
+            yield from (replace(each, node=node) for each in second_copy.check_record(path) if each.alarm)
     for path in offsite.record_paths(config):
         record = offsite.read_record(path)
         if record is not None and record.failure and abs(now - path.stat().st_mtime) < _SAME_RUN_SECONDS:

@@ -19,6 +19,7 @@ from callfs.errors import EMPTYING_DESTROYS
 from callfs.jobs.health.acme import AcmeState, check_acme
 from callfs.jobs.health.arrays import check_arrays
 from callfs.jobs.health.offsite import check_offsite
+from callfs.jobs.health.second_copy import check_second_copies
 from callfs.runtime.copy_on_write import btrfs_of, has_no_cow
 from callfs.runtime.disk_space import DiskState, describe_free_space, disk_state
 from callfs.runtime.mounts import is_sandboxed
@@ -48,6 +49,7 @@ def check_machine(config: Config, pid: int | None, acme: AcmeState | None = None
         *check_certificates(config),
         *([check_acme(config, time.time(), acme)] if config.server.acme_domains else []),
         *check_offsite(config, time.time_ns() // 1000),
+        *check_second_copies(config),
         _open_files(pid),
     ]
 

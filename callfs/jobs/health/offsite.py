@@ -14,7 +14,9 @@ from pathlib import Path
 import msgspec
 
 from callfs.config.schema import Config
+from callfs.jobs.health import second_copy
 from callfs.jobs.health.last_backup import record_directory
+from callfs.jobs.health.second_copy import SecondCopy
 from callfs.runtime.durable_files import replace_durably
 from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import Finding, Verdict, time_text
@@ -35,9 +37,11 @@ class OffsiteRecord(msgspec.Struct, frozen=True, kw_only=True):
     :param failure: why the latest attempt failed, if it did.
     :param is_damaged: whether that was because of damage in the repository.
     :param shares: the number of shares in the latest check, by which the one that found damage is repeated.
-    :param take_back: the command that reverses a takeover, if that is why the attempt failed.
+    :param take_back: the command that makes this store the owner, if it has diverged. ``failure`` has the reason.
+    :param second_writer: the evidence for another copy, if this store is the owner.
     :param is_deferred: whether only a restore has made a backup so far, which is not sent.
     :param installation: the ID of the one that made the latest attempt. Version 0.5.0 did not record it.
+    :param line: the number of the line of this node's last snapshot, if that is known.
     """
 
     repository: str
@@ -50,6 +54,8 @@ class OffsiteRecord(msgspec.Struct, frozen=True, kw_only=True):
     take_back: str = ""
     is_deferred: bool = False
     installation: str = ""
+    line: int | None = None
+    second_writer: SecondCopy | None = None
 
 
 def record_path(config: Config, repository_file: Path) -> Path | None:
@@ -94,10 +100,15 @@ def describe(path: Path, record: OffsiteRecord | None, now: int, max_age_seconds
     :param max_age_seconds: the age at which a backup is overdue, or 0 if it never is.
     """
     subject = about(Kind.OFFSITE_BACKUP, str(path))
+    otherwise = f"if you have stopped these backups, run callfs setup --no-offsite, or delete {path}"
 
     def problem(code: Code, text: str, step: str) -> Finding:
-        step += f"; if you have stopped these backups, run callfs setup --no-offsite, or delete {path}"
+        step += f"; {otherwise}"
         return Finding(code, subject, text, step, Verdict.NEEDS_ATTENTION, alarm="offsite_backup", is_advisory=True)
+
+    def shared(found: SecondCopy, repository: str) -> Finding:
+        found = msgspec.structs.replace(found, text=f"{repository}: {found.text}")
+        return second_copy.describe(found, subject, Code.OFFSITE_TAKEN_OVER, "offsite_backup", otherwise)
 
     if record is None:
         return problem(Code.OFFSITE_RECORD_UNREADABLE, "its record cannot be read", _RUN_AGAIN)
@@ -106,8 +117,7 @@ def describe(path: Path, record: OffsiteRecord | None, now: int, max_age_seconds
     else:
         text = f"{record.repository} has the backup of {time_text(record.at)}"
     if record.take_back:
-        step = f"if this is the server to keep, stop the other one, and run {record.take_back}"
-        return problem(Code.OFFSITE_TAKEN_OVER, f"{record.repository}: {record.failure}", step)
+        return shared(SecondCopy(record.failure, record.take_back, is_diverged=True), record.repository)
     if record.is_damaged:
         step = (
             f"start a new repository with callfs setup --offsite REPOSITORY, or repair this one with restic and "
@@ -133,4 +143,6 @@ def describe(path: Path, record: OffsiteRecord | None, now: int, max_age_seconds
             f"{text}; the next is overdue",
             f"see journalctl -u callfs-backup, and {_RUN_AGAIN}",
         )
+    if record.second_writer is not None:
+        return shared(record.second_writer, record.repository)
     return Finding(Code.OK, subject, text)

@@ -8,7 +8,7 @@ from collections.abc import Collection
 from msgspec.structs import replace
 
 from callfs.encryption.keys import Fingerprints
-from callfs.fs.changes.epochs import begin_epoch
+from callfs.fs.changes.position import note_rewind
 from callfs.jobs.bucket.claim import check_second_database
 from callfs.jobs.maintenance.fsck_hold import extend_hold
 from callfs.jobs.rewinds.witness import Witness
@@ -39,7 +39,7 @@ async def record_rewind(store: IMetadataStore, at: int, witness: Witness | None 
     )
     await extend_hold(store, at, before_at=began_at + 1)
     await store.apply(WriteRecords(at=at, lock=ALARM, writes=REVISIONS.put(REVISION_NAME, b"rewind %d" % at)))
-    await begin_epoch(store, at, secrets.token_bytes, is_rewind=True)
+    await note_rewind(store, at, secrets.token_bytes)
     # This comes last, because it supersedes the evidence.
     await change_timeline(
         store, at, lambda old: Timeline(max(began_at, old.began_at + 1, old.counted_at + 1), is_alarming=True)

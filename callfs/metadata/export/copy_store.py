@@ -7,7 +7,7 @@ last step, every record is read back and compared with the export.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 
 from callfs.errors import OutcomeUnknown
@@ -22,6 +22,7 @@ from callfs.metadata.export_format import (
     Header,
     InodeRecord,
     Record,
+    TableRecord,
     Tally,
 )
 from callfs.metadata.features import Feature
@@ -47,6 +48,7 @@ async def export_metadata(
     progress: Progress,
     observe: Callable[[Record], object] | None,
     check_encryption: Callable[[Encryption], object],
+    position: TableRecord | None = None,
 ) -> Counts:
     """
     Write an entire store as JSON Lines.
@@ -56,6 +58,7 @@ async def export_metadata(
     :param at: the timestamp of the export.
     :param observe: called with each record, on any thread.
     :param check_encryption: called with the exported state before anything is written, on any thread.
+    :param position: the record of :mod:`callfs.fs.changes.position`, which takes the place of the stored one.
     :return: the record counts.
     :raises callfs.errors.MetadataUnavailable: see :meth:`IMetadataStore.export`.
     """
@@ -71,7 +74,19 @@ async def export_metadata(
             write(writer.begin())
         return writer
 
+    pending = [] if position is None else [position]
+
+    def in_order(records: Sequence[Record]) -> Iterator[Record]:
+        for record in records:
+            if pending and isinstance(record, TableRecord) and record.key >= pending[0].key:
+                yield (added := pending.pop())
+                if record.key == added.key:
+                    continue
+            yield record
+
     def consume(records: Sequence[Record]) -> None:
+        if pending and records and isinstance(records[-1], TableRecord):
+            records = list(in_order(records))
         if records:
             write(begun(records).records(records))
         if observe is not None:
@@ -80,6 +95,8 @@ async def export_metadata(
         progress(len(records))
 
     await store.export(consume)
+    if pending:
+        consume([pending.pop()])
     write((finished := begun(())).end())
     return finished.counts
 

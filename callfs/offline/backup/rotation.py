@@ -6,6 +6,8 @@ it, and ``retention`` selects the ones to keep among those with usable metadata.
 it is the last one with intact content for a file that the selected ones list. Content is compared by digest, so
 neither a backup's key nor new blob IDs matter. A backup whose keys are unavailable is left alone.
 
+Only the backups that :func:`callfs.offline.lines.may_expire` leaves to the store take part.
+
 The last complete backup also stays while newer ones omit the content on other nodes or, unless the owner has chosen
 that, the content in S3.
 """
@@ -35,6 +37,7 @@ from callfs.offline.catalog import Inventory, blobs_needed, index_error
 from callfs.offline.content import ContentReader
 from callfs.offline.generation import CLUSTER, METADATA, About, NoBackup, Periods, history
 from callfs.offline.keys import BackupKeys, confirm_backup
+from callfs.offline.lines import acting_as, may_expire
 from callfs.offline.reporting import SILENT, Reporter
 from callfs.runtime.disk_space import is_disk_full_error
 from callfs.runtime.durable_files import sync_directory
@@ -143,6 +146,7 @@ def prune_backups(
     instance_id: str,
     *,
     created: Path | None = None,
+    own: About | None = None,
     store_id: str | None = None,
     periods: Periods | None = None,
     spared: Collection[Path] = (),
@@ -157,6 +161,7 @@ def prune_backups(
     :param keep: the number of newest backups to keep, besides those that the latest one's calendar rules select.
     :param instance_id: the node, or :data:`callfs.offline.generation.CLUSTER`.
     :param created: the backup that was just created and verified. Its blobs are not read again.
+    :param own: the manifest that has the store's line. It defaults to that of ``created``, or else of the owner.
     :param store_id: selects the series of this store instead.
     :param periods: replaces the latest backup's calendar rules.
     :param spared: backups that stay in any case.
@@ -170,14 +175,22 @@ def prune_backups(
     if not (found := history(directory, instance_id, store_id)):
         return 0
     store_id = list(found.values())[-1].store_id
+    if own is None:
+        own = (
+            found[created]
+            if created in found
+            else acting_as([each for each in found.values() if each.store_id == store_id], None)
+        )
     if continued is not None:
         first_at = min(each.at for each in found.values() if each.store_id == store_id)
         earlier = history(directory, continued, store_id)
         found = {generation: about for generation, about in earlier.items() if about.at < first_at} | found
     series, keys_of = {}, {}
-    for generation in (each for each, about in found.items() if about.store_id == store_id):
+    for generation, about in found.items():
+        if about.store_id != store_id or not may_expire(own, about):
+            continue
         try:
-            keys_of[generation], series[generation] = confirm_backup(keys, generation), found[generation]
+            keys_of[generation], series[generation] = confirm_backup(keys, generation), about
         except KeysUnusable as error:
             report.warn(f"Warning: {error}. That backup is never removed automatically.")
     if not series:

@@ -6,16 +6,19 @@ import fcntl
 import os
 import shutil
 import threading
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 
 import msgspec
+from msgspec.structs import replace
 
 from callfs.backends.localfs.backup_hold import BackupInProgress
 from callfs.encryption.files import key_of, name_in
 from callfs.encryption.keys import Keyring
 from callfs.errors import CallFSError, KeysUnusable
+from callfs.fs.changes.position import exported_record
 from callfs.metadata.export.copy_store import export_metadata
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.encryption import NO_ENCRYPTION, Encryption
@@ -33,12 +36,14 @@ from callfs.offline.generation import (
     About,
     BackupEncryption,
     Periods,
+    backups_of,
     generations,
     history,
     name_for,
     version_for,
 )
 from callfs.offline.keys import NO_KEYS, BackupKeys, confirm_backup, confirm_store, read_encryption
+from callfs.offline.lines import Copy, place, previous_of
 from callfs.offline.reporting import CommandFailed, Total
 from callfs.offline.saved_secrets import SavedSecrets
 from callfs.offline.saved_settings import SettingsOrder, settings_digest
@@ -71,6 +76,9 @@ class UnfinishedBackup:
     :ivar settings: the request to save the settings too.
     :ivar settings_error: why that has failed, if it has. The backup is completed without them.
     :ivar periods: the calendar rules of the rotation, or ``None`` for those of the store's previous backup.
+    :ivar read_copy: reads what decides the backup's line. Without it, the backup has none.
+    :ivar copy: its result, from just before the export.
+    :ivar takes_over: whether the backup's line becomes the owner in any case.
     """
 
     def __init__(self, directory: Path, root: Path | None, instance_id: str) -> None:
@@ -85,6 +93,9 @@ class UnfinishedBackup:
         self.settings: SettingsOrder | None = None
         self.settings_error: Exception | None = None
         self.periods: Periods | None = None
+        self.read_copy: Callable[[], Awaitable[Copy]] | None = None
+        self.copy: Copy | None = None
+        self.takes_over = False
         self._lock: int | None = None
         self._check = ConcurrentCheck(self.unfinished)
         self._counting = threading.Lock()
@@ -120,6 +131,10 @@ class UnfinishedBackup:
             if exported != self._encryption:
                 self._abandon()
 
+        position = None
+        if self.read_copy is not None:
+            self.copy = await self.read_copy()
+            position = exported_record(self.copy.position)
         with self.keys.create(self.metadata_file) as stream:
 
             def write(lines: bytes) -> None:
@@ -127,7 +142,7 @@ class UnfinishedBackup:
                 if not self._encryption.fingerprints:
                     self._check.observe(lines)
 
-            await export_metadata(store, write, at, lambda _count: None, observe=None, check_encryption=check)
+            await export_metadata(store, write, at, lambda _count: None, None, check, position)
 
     async def check_encryption(self, store: IMetadataStore) -> None:
         """Raise :class:`CommandFailed` if this backup is plaintext, but encryption has been enabled meanwhile."""
@@ -242,7 +257,6 @@ class UnfinishedBackup:
         shutil.rmtree(self._prefetched.directory, ignore_errors=True)
         self._schedule.finish()
         earlier = history(self._directory, self._instance_id).values()
-        inherited = next((each.periods for each in reversed(earlier) if each.store_id == store_id), Periods())
         fingerprints, entries = self._encryption.fingerprints, self.inventory.reader.counts.inodes
         if self.settings is not None:
             try:
@@ -259,10 +273,13 @@ class UnfinishedBackup:
             excludes_s3=self.excludes_s3,
             version=version_for(self._instance_id, bool(fingerprints)),
             metadata_crc32=None if self.inventory.damaged else self.inventory.crc32,
-            periods=self.periods or inherited,
             settings_sha256=settings_digest(self.unfinished) or msgspec.UNSET,
             encryption=BackupEncryption(fingerprints, self.keys.number, entries) if fingerprints else msgspec.UNSET,
         )
+        if self.copy is not None:
+            about = place(about, self.copy, list(backups_of(self._directory, store_id).values()), self.takes_over)
+        previous = previous_of(about, [each for each in earlier if each.store_id == store_id])
+        about = replace(about, periods=self.periods or (Periods() if previous is None else previous.periods))
         (self.unfinished / MANIFEST).write_bytes(msgspec.json.format(msgspec.json.encode(about)) + b"\n")
         if self.secrets is not None:
             with self.keys.create(self.unfinished / SECRETS) as file:

@@ -5,8 +5,8 @@ A snapshot holds the content of one backup's directory, and its tags repeat a pa
 ordered by their claims and then by their numbers, so that neither a wrong clock nor a new backup disk changes their
 order. Snapshots without these tags are ignored.
 
-A *stray* is a snapshot that a replaced installation sent after the takeover, as version 0.5.0 does. It is restored
-only by its ID, and the owner's rules do not count it.
+A *stray* is a snapshot that a replaced installation sent after the takeover without knowing of it, as version 0.5.0
+does. The owner's rules do not count it.
 """
 
 from __future__ import annotations
@@ -20,25 +20,19 @@ from urllib.parse import quote, unquote
 from msgspec.structs import asdict, replace
 
 from callfs.offline.backup.retention import select_kept
-from callfs.offline.generation import CLUSTER, About, Periods
-from callfs.offline.lineage import ORIGINAL, Lineage
-from callfs.offline.offsite.claims import Claim, claim_for
-from callfs.offline.reporting import CommandFailed
+from callfs.offline.choice import comparable, passed_over, refusal
+from callfs.offline.claims import Claim, installations_in
+from callfs.offline.generation import CLUSTER, About, Line, Periods
+from callfs.offline.lineage import ORIGINAL
+from callfs.offline.lines import Copy, acting_as, choose, heads, is_diverged, is_same_line, may_expire, place
+from callfs.offline.offsite import line_tags
+from callfs.offline.reporting import SILENT, CommandFailed, Reporter
 from callfs.storage.findings import time_text
 
 TAG = "callfs"
 _S3_TAG, _INCOMPLETE_TAG = "includes-s3", "incomplete"
 _GAP_TAG = "gap"
-
-
-class TakenOver(CommandFailed):
-    """Another installation of the store owns its snapshots."""
-
-    def __init__(self, newest: Snapshot) -> None:
-        super().__init__(
-            f"another installation of this store has taken over the repository, and has sent the snapshot "
-            f"{newest}. This one no longer sends or removes snapshots there"
-        )
+_DIVERGED_SEQUENCE = "diverged-sequence"
 
 
 class Snapshot(NamedTuple):
@@ -55,8 +49,12 @@ class Snapshot(NamedTuple):
     about: About
     is_complete: bool = True
     has_gap: bool = False
-    claim: Claim = Claim()
     is_legacy: bool = False
+
+    @property
+    def claim(self) -> Claim:
+        """The claim of its sender."""
+        return self.about.claim
 
     @property
     def position(self) -> tuple[Claim, int, int]:
@@ -70,13 +68,17 @@ class Snapshot(NamedTuple):
 def tags_for(snapshot: Snapshot) -> list[str]:
     """Return the tags of a snapshot."""
     about, claim = snapshot.about, snapshot.claim
-    fields = {"store": about.store_id, "node": about.instance_id, "sequence": about.sequence, "at": about.at}
+    # Releases before 0.7.0 ignore a snapshot without "sequence", so they neither restore nor expire a diverged one.
+    sequence = _DIVERGED_SEQUENCE if is_diverged(about) else "sequence"
+    fields = {"store": about.store_id, "node": about.instance_id, sequence: about.sequence, "at": about.at}
     fields |= {name: count for name, count in asdict(about.periods).items() if count}
     fields["term"] = claim.term
     if claim.term:
         # Version 0.5.0 expires all snapshots that have its own store and node.
         fields["node"] = f"{about.instance_id}@{claim.term}"
-        fields |= {"installation": claim.installation, "replaces": ".".join(sorted(claim.replaces))}
+        fields["replaces"] = ".".join(sorted(claim.replaces))
+    if claim.term or claim.installation != ORIGINAL:
+        fields["installation"] = claim.installation
     tags = [TAG, *(f"{name}={quote(str(value), safe='*@')}" for name, value in fields.items())]
     if snapshot.has_gap:
         tags.append(_GAP_TAG)
@@ -84,6 +86,8 @@ def tags_for(snapshot: Snapshot) -> list[str]:
         tags.append(_S3_TAG)
     if not snapshot.is_complete:
         tags.append(_INCOMPLETE_TAG)
+    if about.line is not None:
+        tags += line_tags.tags_of(about.line, about.position)
     return tags
 
 
@@ -97,54 +101,80 @@ def parse_snapshots(listing: str) -> list[Snapshot]:
         with suppress(KeyError, ValueError):
             replaces = frozenset(filter(None, tags.get("replaces", "").split(".")))
             claim = Claim(int(tags.get("term", 0)), tags.get("installation", ORIGINAL), replaces)
+            line, position = line_tags.parse(each["tags"])
             about = About(
                 instance_id=tags["node"].rpartition("@")[0] if claim.term else tags["node"],
                 store_id=tags["store"],
                 at=int(tags["at"]),
-                sequence=int(tags["sequence"]),
+                sequence=int(tags.get(_DIVERGED_SEQUENCE) or tags["sequence"]),
                 includes_s3=_S3_TAG in tags,
                 periods=Periods(*(int(tags.get(name, 0)) for name in Periods.__struct_fields__)),
+                position=position,
+                claim=claim,
+                line=line,
             )
             found.append(
-                Snapshot(
-                    each["id"], about, _INCOMPLETE_TAG not in tags, _GAP_TAG in tags, claim, "term" not in tags
-                )
+                Snapshot(each["id"], about, _INCOMPLETE_TAG not in tags, _GAP_TAG in tags, "term" not in tags)
             )
     return sorted(found, key=lambda each: each.position)
 
 
 def series_of(about: About, snapshots: Sequence[Snapshot]) -> list[Snapshot]:
-    """Return the snapshots with the content of a backup's node or cluster, in either form, without the strays."""
+    """
+    Return the snapshots with the content of a backup's node or cluster, in either form, oldest first.
+
+    The strays are omitted, and so are the diverged snapshots of other lines.
+    """
     of_store = _of_store(about, snapshots)
     strays = {each.id for each in _strays(of_store)}
-    return [
+    series = [
         each
         for each in of_store
         if each.id not in strays
         and (about.instance_id == CLUSTER or each.about.instance_id in (about.instance_id, CLUSTER))
+        and (not is_diverged(each.about) or is_same_line(each.about, about))
     ]
+    return sorted(series, key=lambda each: (each.about.sequence, each.about.at))
 
 
-def next_snapshot(
-    about: About, sender: Lineage, snapshots: Sequence[Snapshot], is_forced: bool = False
-) -> Snapshot:
+def manifests_of(about: About, snapshots: Sequence[Snapshot]) -> list[About]:
+    """Return the manifests of all snapshots of a backup's store, for :mod:`callfs.offline.lines`."""
+    return [each.about for each in _of_store(about, snapshots)]
+
+
+def snapshot_of(about: About, snapshots: Sequence[Snapshot]) -> Snapshot:
+    """Return the snapshot that one of those manifests belongs to."""
+    return next(each for each in snapshots if each.about is about)
+
+
+def next_snapshot(about: About, copy: Copy, snapshots: Sequence[Snapshot], is_forced: bool = False) -> Snapshot:
+    """Return the snapshot that a backup will become, without an ID."""
+    about = place(about, copy, manifests_of(about, snapshots), is_forced)
+    kinds = (about.instance_id, CLUSTER)
+    earlier = [
+        each
+        for each in _of_store(about, snapshots)
+        if about.instance_id == CLUSTER or each.about.instance_id in kinds
+    ]
+    return Snapshot("", replace(about, sequence=max(about.claim.term, _next_number(earlier))))
+
+
+def standing(about: About, installation: str, line: int | None, snapshots: Sequence[Snapshot]) -> About | None:
     """
-    Return the snapshot that a backup will become, without an ID.
+    Return the manifest by which a store expires snapshots now, or ``None`` if it has sent none.
 
-    :raises TakenOver: the sender has been replaced, and does not force a takeover.
+    :param line: the number of the line of its last snapshot, if that is known.
     """
-    of_store = _of_store(about, snapshots)
-    claim = claim_for(sender, [each.claim for each in of_store], _next_number(of_store), is_forced)
-    if claim is None:
-        raise TakenOver(of_store[-1])
-    sequence = max(claim.term, _next_number(series_of(about, snapshots)))
-    return Snapshot("", replace(about, sequence=sequence), claim=claim)
-
-
-def is_takeover(new: Snapshot, snapshots: Sequence[Snapshot]) -> bool:
-    """Return whether a new snapshot replaces the sender of the existing ones."""
-    of_store = _of_store(new.about, snapshots)
-    return bool(of_store) and of_store[-1].claim != new.claim
+    of_store = manifests_of(about, snapshots)
+    owner = max((each.claim for each in of_store if not is_diverged(each)), default=Claim())
+    series = [each for each in of_store if each.instance_id == about.instance_id]
+    if owner.installation == installation:
+        return acting_as(series, line) if series else about
+    if installation not in installations_in([each.claim for each in of_store]):
+        return None
+    sent = [each for each in heads(series) if each.claim.installation == installation]
+    own = next((each for each in sent if each.line and each.line.number == line), about)
+    return replace(own, claim=Claim(0, installation), line=replace(own.line or Line(0, 0), is_diverged=True))
 
 
 def select_expired(
@@ -161,12 +191,14 @@ def select_expired(
     The rules also cover the server's earlier form: the node that became this cluster, or the cluster that was
     restored onto this node.
 
+    :param about: the result of :func:`standing`.
     :param has_gap: whether the newest one omits content that is wanted. The last one with it then stays.
     :param continued: the node whose scheduled backups have become those of the cluster, if any.
     """
     by_node: dict[str, list[Snapshot]] = {}
     for each in series_of(about, snapshots):
-        by_node.setdefault(each.about.instance_id, []).append(each)
+        if may_expire(about, each.about):
+            by_node.setdefault(each.about.instance_id, []).append(each)
     if not (own := by_node.pop(about.instance_id, [])):
         return []
     expired = _unselected(own, keep, periods, has_gap)
@@ -196,11 +228,13 @@ def _unselected(series: Sequence[Snapshot], keep: int, periods: Periods, has_gap
     return [each for index, each in enumerate(series) if index not in kept]
 
 
-def select_snapshot(snapshots: Sequence[Snapshot], wanted: str | None, node: str | None = None) -> Snapshot:
+def select_snapshot(
+    snapshots: Sequence[Snapshot], wanted: str | None, node: str | None = None, report: Reporter = SILENT
+) -> Snapshot:
     """
-    Return the snapshot to restore.
+    Return the snapshot to restore, and warn of those that it passes over.
 
-    :param wanted: the start of its ID, or ``None`` for the owner's newest.
+    :param wanted: the start of its ID, or ``None`` for the newest of the line that prevails.
     :param node: the node to prefer if several nodes of one store send their own backups.
     :raises CommandFailed: there is none, or the choice is ambiguous.
     """
@@ -210,9 +244,30 @@ def select_snapshot(snapshots: Sequence[Snapshot], wanted: str | None, node: str
         matches = [each for each in snapshots if each.id.startswith(wanted)]
         if len(matches) != 1:
             raise CommandFailed(f"{wanted} does not identify a snapshot. These exist: {_describe(snapshots)}")
-        return matches[0]
-    owners = {each.about.store_id: each.claim for each in snapshots}
-    owned = [each for each in snapshots if each.claim == owners[each.about.store_id]]
+        chosen, named = matches[0], []
+    else:
+
+        def selector(about: About) -> str:
+            return f"--snapshot {snapshot_of(about, snapshots).id[:8]}"
+
+        newest = _newest(snapshots, node).about
+        choice = choose(newest, comparable(newest, manifests_of(newest, snapshots), node))
+        if choice.chosen is None:
+            raise CommandFailed(refusal(choice, selector))
+        for warning in passed_over(choice, selector):
+            report.warn(f"Warning: {warning}.")
+        chosen, named = snapshot_of(choice.chosen, snapshots), choice.others
+    for warning in _choice_warnings(chosen, [each for each in snapshots if each.about not in named]):
+        report.warn(f"Warning: {warning}.")
+    return chosen
+
+
+def _newest(snapshots: Sequence[Snapshot], node: str | None) -> Snapshot:
+    """Return the owner's newest snapshot."""
+    # A diverged snapshot counts only if those of the owner have been removed.
+    snapshots = sorted(snapshots, key=lambda each: not is_diverged(each.about))
+    owners = {each.about.store_id: (each.claim, is_diverged(each.about)) for each in snapshots}
+    owned = [each for each in snapshots if (each.claim, is_diverged(each.about)) == owners[each.about.store_id]]
     last = {_origin(each.about): each for each in owned}.values()
     newest = [each for each in last if not any(_supersedes(other, each) for other in last)]
     if len(owners) == 1 and not any(each.about.instance_id == CLUSTER for each in newest):
@@ -225,7 +280,7 @@ def select_snapshot(snapshots: Sequence[Snapshot], wanted: str | None, node: str
     return newest[0]
 
 
-def choice_warnings(chosen: Snapshot, snapshots: Sequence[Snapshot]) -> Iterator[str]:
+def _choice_warnings(chosen: Snapshot, snapshots: Sequence[Snapshot]) -> Iterator[str]:
     """Yield the snapshots that a restore passes over, although they may have more."""
     of_store = _of_store(chosen.about, snapshots)
     strays = _strays(of_store)
@@ -233,7 +288,8 @@ def choice_warnings(chosen: Snapshot, snapshots: Sequence[Snapshot]) -> Iterator
     later = [
         each
         for each in of_store
-        if each.claim < chosen.claim and (each in strays or each.about.at > chosen.about.at)
+        if each.claim < chosen.claim
+        and (each in strays or (each.about.line is None and each.about.at > chosen.about.at))
     ]
     if later:
         yield (
@@ -264,7 +320,8 @@ def _strays(of_store: Sequence[Snapshot]) -> list[Snapshot]:
     return [
         each
         for each in of_store
-        if any(claim > each.claim and claim.term <= each.about.sequence for claim in claims)
+        if not is_diverged(each.about)
+        and any(claim > each.claim and claim.term <= each.about.sequence for claim in claims)
     ]
 
 

@@ -8,6 +8,7 @@ Recovery of metadata from whatever is left.
 - ``tree``: merges all sources into one tree, and closes the entries whose permissions are lost
 - ``file_content``: finds the content of each file
 - ``access``: selects the links, accounts and other records
+- ``continuation``: keeps the store on its line of backups
 - ``unclaimed``: adopts the blobs that are newer than a restored backup
 - ``fencing``: protects adopted blobs from writers that are still running
 - ``survey``: lists the blobs of a stopped node, with their labels and digests

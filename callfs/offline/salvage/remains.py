@@ -10,6 +10,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from callfs.fs.changes.epochs import EPOCH_KEYS
 from callfs.metadata.export_format import InodeRecord, TableRecord
 from callfs.metadata.raft.state_files import state_schema
 from callfs.metadata.records import EXPORTED_RANGES
@@ -137,6 +138,8 @@ class Remains:
             return False
         if name != "records" or is_exported(row[0], row[0]):
             self._put(name, row[key[0]], row[key[1]] if key[1:] else 0, row)
+        elif EPOCH_KEYS[0] <= row[0] < EPOCH_KEYS[1]:
+            self._put("epochs", row[0], 0, row)
         return True
 
     def _put(self, name: str, key: object, part: int, row: Values) -> None:

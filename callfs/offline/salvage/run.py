@@ -16,11 +16,13 @@ from callfs.ids import new_store_id
 from callfs.metadata.export_format import InstanceRecord, Record
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.sql.rows import instance_from_row
-from callfs.offline.generation import read_identity, read_manifest, select_backup
+from callfs.offline.choice import select_backup
+from callfs.offline.generation import read_identity, read_manifest
 from callfs.offline.keys import confirm_backup, read_encryption, warn_of_plaintext
 from callfs.offline.new_store import NewStore, with_hold
 from callfs.offline.reporting import CommandFailed, Environment
 from callfs.offline.salvage.access import salvaged_links, salvaged_records
+from callfs.offline.salvage.continuation import continuing
 from callfs.offline.salvage.file_content import ContentFinder
 from callfs.offline.salvage.original import REPORT, Original
 from callfs.offline.salvage.recovered_tree import RecoveredTree
@@ -114,9 +116,9 @@ class Salvage:
         self, original: Original | None, backups: Path | None, store_id: str, force: bool
     ) -> Path | None:
         """Read the database and the backup, check that they belong to the data directory, and return the backup."""
-        remains, backup, config = self._remains, None, self._config
+        remains, backup, config, report = self._remains, None, self._config, self._environment.report
         if backups is not None:
-            backup = select_backup(backups, self._own.instance.id, self._environment.now(), store_id)
+            backup = select_backup(backups, self._own.instance.id, self._environment.now(), store_id, report)
             if read_manifest(backup).store_id != store_id:
                 raise CommandFailed(f"{backup} is a backup of another metadata store. Nothing was changed")
             remains.read_backup(backup, confirm_backup(self._keys, backup))
@@ -166,6 +168,8 @@ class Salvage:
             {each.id: InstanceRecord(instance=each) for each in nodes}.values(),
             salvaged_records(remains, tree, self._lose),
         )
+        if not keeps_writers:  # a rebuilt store has a new ID
+            records = continuing(records, remains)
         await new.fill(with_hold(records, now, self._own.root.path))
         self.files = tree.files
         if tree.enabled_key:

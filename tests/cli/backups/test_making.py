@@ -36,6 +36,7 @@ from callfs.offline import catalog
 from callfs.offline.backup.node import BackupBuilder
 from callfs.offline.backup.rotation import prune_backups
 from callfs.offline.blob_tree import BlobTree
+from callfs.offline.choice import select_backup
 from callfs.offline.generation import (
     BLOBS,
     IDENTITY,
@@ -44,7 +45,6 @@ from callfs.offline.generation import (
     NoBackup,
     history,
     read_manifest,
-    select_backup,
 )
 from callfs.offline.reporting import CommandFailed
 from tests.support.disk_calls import DiskCall, DiskCalls

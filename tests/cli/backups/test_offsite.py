@@ -14,9 +14,9 @@ from callfs.cli import main
 from callfs.cli.setup.offsite import changes, untrusted_variables
 from callfs.encryption.keys import Keyring
 from callfs.jobs.health.offsite import OffsiteRecord, describe, write_record
+from callfs.offline.claims import Claim
 from callfs.offline.generation import About, Periods, read_manifest
 from callfs.offline.offsite import transfer
-from callfs.offline.offsite.claims import Claim
 from callfs.offline.offsite.download import fetch
 from callfs.offline.offsite.repository import Repository
 from callfs.offline.offsite.restic import Restic, ResticFailed

@@ -5,24 +5,26 @@ import random
 
 import pytest
 
+from callfs.fs.changes.position import Position
 from callfs.offline.generation import CLUSTER, About, Periods
 from callfs.offline.lineage import Lineage
+from callfs.offline.lines import Copy, is_diverged
 from callfs.offline.offsite.snapshots import (
-    TakenOver,
-    choice_warnings,
     next_snapshot,
     parse_snapshots,
     select_expired,
     select_snapshot,
+    standing,
     tags_for,
 )
 from callfs.offline.reporting import CommandFailed
+from tests.model.copies import Warnings
 
 FIRST = Lineage()
 
 
 class Tags:
-    """The tags in a repository. The clock runs backwards."""
+    """The tags in a repository. The clock runs backwards, and no store knows its position."""
 
     def __init__(self):
         self.tags, self.at = {}, 10**15
@@ -32,15 +34,22 @@ class Tags:
         return parse_snapshots(json.dumps([{"id": name, "tags": tags} for name, tags in self.tags.items()]))
 
     def send(self, name, sender=FIRST, node="a@b", keep=9, is_forced=False, seen=None, **gaps):
+        """Return whether the sender is the owner."""
         self.at -= 1
-        about = About(instance_id=node, store_id="store", at=self.at)
-        new = next_snapshot(about, sender, self.snapshots if seen is None else seen, is_forced)._replace(**gaps)
+        about, copy = About(instance_id=node, store_id="store", at=self.at), Copy(sender, Position(), False, bool)
+        new = next_snapshot(about, copy, self.snapshots if seen is None else seen, is_forced)._replace(**gaps)
         self.tags[name] = tags_for(new)
-        for each in select_expired(about, self.snapshots, keep, Periods(), new.has_gap, continued="node"):
+        own = standing(about, sender.id, new.about.line.number, self.snapshots)
+        for each in select_expired(own, self.snapshots, keep, Periods(), new.has_gap, continued="node"):
             del self.tags[each.id]
+        return not is_diverged(own)
 
     def newest(self, node=None):
         return select_snapshot(self.snapshots, None, node).id
+
+    def warnings(self):
+        select_snapshot(self.snapshots, None, None, report := Warnings())
+        return report.text
 
 
 def restored(name, parent=FIRST):
@@ -60,23 +69,21 @@ def test_any_history_of_restores_has_one_owner(tags, seed):
         if chance.random() < 0.2:
             installations.append(restored(step, sender))
         elif sender == owner or is_forced or sender.id not in used:
-            tags.send(step, sender, chance.choice(["node", CLUSTER]), chance.choice([1, 3]), is_forced)
+            assert tags.send(step, sender, chance.choice(["node", CLUSTER]), chance.choice([1, 3]), is_forced)
             owner = sender
             used |= {sender.id, *sender.ancestors}
             assert tags.newest() == step
         else:
-            with pytest.raises(TakenOver):
-                tags.send(step, sender)
+            assert not tags.send(step, sender, "node")
 
 
 def test_one_of_two_simultaneous_takeovers_wins(tags):
     tags.send("winner", restored("c"), seen=[])
     tags.send("loser", restored("b"), seen=[])
-    with pytest.raises(TakenOver):
-        tags.send("refused", restored("b"))
+    assert not tags.send("refused", restored("b"))
     tags.send("next", restored("c"), keep=1)
-    assert set(tags.tags) == {"loser", "next"}
-    assert "loser" in next(choice_warnings(select_snapshot(tags.snapshots, None), tags.snapshots))
+    assert set(tags.tags) == {"loser", "refused", "next"}
+    assert "loser" in tags.warnings()
 
 
 def test_the_snapshots_of_an_earlier_form_age_out(tags):
@@ -110,6 +117,6 @@ def test_backups_with_gaps_keep_the_last_complete_snapshot(tags, node, gap):
     for name in "abc":
         tags.send(name, node=node, keep=1, **gap)
     assert list(tags.tags) == ["whole", "c"]
-    assert "whole" in next(choice_warnings(tags.snapshots[-1], tags.snapshots))
+    assert "whole" in tags.warnings()
     tags.send("again", node=node, keep=1)
     assert list(tags.tags) == ["again"]

@@ -25,6 +25,7 @@ from callfs.encryption.keys import Key, Keyring
 from callfs.errors import KeysUnusable
 from callfs.offline.backup.verify import check_origin, verify_backups
 from callfs.offline.catalog import Inventory
+from callfs.offline.choice import select_backup
 from callfs.offline.generation import (
     About,
     NoBackup,
@@ -32,9 +33,10 @@ from callfs.offline.generation import (
     history,
     name_for,
     read_manifest,
-    select_backup,
 )
 from callfs.offline.keys import confirm_backup
+from callfs.offline.lineage import Seen
+from callfs.offline.lines import is_diverged, is_same_line
 from callfs.offline.offsite.repository import Repository
 from callfs.offline.offsite.snapshots import Snapshot
 from callfs.offline.reporting import CommandFailed, Reporter
@@ -56,6 +58,7 @@ class Source:
     :param scratch: an empty directory that outlives this object.
     :ivar generation: the backup. Until :meth:`download`, a snapshot has only its small files there.
     :ivar remote: the repository and the snapshot, if the backup is off-site.
+    :ivar seen: the newest snapshots in that repository.
     :ivar recovery_file: the recovery file that was read, if any.
     :ivar settings: the old server's settings, if they are available.
     :ivar scheduled: this backup if the timer made it, or else the newest such neighbor with readable settings.
@@ -68,6 +71,7 @@ class Source:
     ) -> None:
         self._options, self._installation, self._prompter, self._report = options, installation, prompter, report
         self.remote: tuple[Repository, Snapshot] | None = None
+        self.seen = Seen()
         self.recovery_file: Path | None = None
         self.generation = self._find(options.restore or "", scratch)
         self.about = read_manifest(self.generation)
@@ -96,8 +100,14 @@ class Source:
         """The server's backups in the same directory or repository, by description, oldest first."""
         if self.remote is not None:
             return {f"the snapshot {each}": each.about for each in offsite.snapshots_like(*self.remote)}
+        return {str(generation): about for generation, about in self._neighbors().items()}
+
+    def _neighbors(self) -> dict[Path, About]:
+        """Return the server's backups in the same directory, without those of other copies that have diverged."""
         found = history(self.generation.parent, self.about.instance_id, self.about.store_id)
-        return {str(generation): about for generation, about in found.items()}
+        return {
+            path: each for path, each in found.items() if not is_diverged(each) or is_same_line(each, self.about)
+        }
 
     @property
     def shows_rules(self) -> bool:
@@ -146,9 +156,11 @@ class Source:
 
     def age_warnings(self) -> Iterator[str]:
         """Yield what is lost because this backup is not the newest."""
-        if not self.backups:
+        own = self.about if self.remote is None else self.remote[1].about
+        candidates = [each for each in self.backups.items() if not is_diverged(own) or is_same_line(each[1], own)]
+        if not candidates:
             return
-        name, newest = list(self.backups.items())[-1]
+        name, newest = candidates[-1]
         is_listed = any(each.at == self.about.at for each in self.backups.values())
         if newest.at == self.about.at or (not is_listed and newest.at < self.about.at):
             return
@@ -165,7 +177,8 @@ class Source:
         if offsite.is_repository(text):
             # Root runs restic here, so the saved variables do not count: they may come from a backup.
             repository = offsite.ask_repository(text, options.offsite_credentials, is_restore=True)
-            self.remote = repository, offsite.find_snapshot(repository, options.snapshot, self._report)
+            snapshot, self.seen = offsite.find_snapshot(repository, options.snapshot, self._report)
+            self.remote = repository, snapshot
             offsite.download_description(*self.remote, scratch)
             return scratch
         directory = Path(os.path.realpath(os.path.expanduser(text)))
@@ -177,7 +190,8 @@ class Source:
             raise NoBackup(f"there is no completed backup directly in {directory}; specify {choices}")
         if options.snapshot is not None or options.offsite_credentials is not None:
             raise UsageFailure(f"{text} is not a restic repository; omit --snapshot and --offsite-credentials")
-        return select_backup(directory, installation.config.instance_discovery.instance_id, time.time_ns() // 1000)
+        node = installation.config.instance_discovery.instance_id
+        return select_backup(directory, node, time.time_ns() // 1000, None, self._report, "--restore")
 
     def _inherit_keep_all(self, scratch: Path) -> None:
         """Keep all snapshots if the old server or this one did. The owner's credentials may not say so."""
@@ -247,8 +261,7 @@ class Source:
         """Return the backup, and then its neighbors, newest first. A manual backup has no settings of its own."""
         if self.remote is not None:
             return [self.generation]
-        others = history(self.generation.parent, self.about.instance_id, self.about.store_id)
-        return [self.generation, *reversed(others)]
+        return [self.generation, *reversed(self._neighbors())]
 
     def _settings_keys(self) -> list[Key]:
         keys = list(self.keyring.loaded.values())

@@ -1,0 +1,128 @@
+"""Reads what decides the line of a backup, and words the result; see :mod:`callfs.offline.lines`."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import shlex
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+from twisted.internet.defer import Deferred
+from twisted.internet.threads import blockingCallFromThread
+
+from callfs.cli.backups.recording import is_scheduled
+from callfs.cli.json_report import record
+from callfs.cli.store_job import TERMINAL
+from callfs.config.schema import Config
+from callfs.errors import CallFSError
+from callfs.fs.changes.position import Point, has_other_entry, read_position
+from callfs.jobs.health.second_copy import SecondCopy, record_second_copy
+from callfs.metadata.interfaces import IMetadataStore
+from callfs.offline.generation import CLUSTER, About, backups_of, history, read_manifest
+from callfs.offline.lineage import read_lineage
+from callfs.offline.lines import Copy, is_diverged, newest_of_owner, rivals, second_writer
+from callfs.offline.reporting import CommandFailed
+
+
+class Diverged(CommandFailed):
+    """A backup was made, but another copy of the store owns the backups."""
+
+
+async def read_copy(store: IMetadataStore, reactor: Any, config: Config, directory: Path, instance_id: str) -> Copy:
+    """Return the state of an open store. The result's methods block, so call them in a thread."""
+
+    def ask(point: Point) -> Any:
+        return Deferred.fromCoroutine(has_other_entry(store, point))
+
+    @cache
+    def differs(point: Point) -> bool:
+        with suppress(CallFSError):  # the backup must not depend on the store after its export
+            return bool(blockingCallFromThread(reactor, ask, point))
+        return False
+
+    earlier = [each.position for each in history(directory, instance_id, store.store_id).values()]
+    # A backup of the cluster has confirmed that its node's copy is current.
+    may_lag = bool(config.raft_metadata) and instance_id != CLUSTER
+    return Copy(await read_lineage(store), await read_position(store, reversed(earlier)), may_lag, differs)
+
+
+def review(
+    new: About, backups: Sequence[About], name: Callable[[About], str], directory: Path, removal: str
+) -> SecondCopy | None:
+    """
+    Report what a new backup has found of other copies of the store, and return what the status must show.
+
+    :param name: returns the words for a backup.
+    :param directory: the local backup directory of the running command.
+    :param removal: how to remove a backup by hand.
+    """
+    if is_diverged(new):
+        record(diverged=True)
+        return SecondCopy(divergence_text(new, backups, name), take_over_command(directory), is_diverged=True)
+    if new.line is not None and new.line.serial in (new.line.takeover, new.claim.term) and len(backups) > 1:
+        TERMINAL.say("This installation has taken over the backups. Restores now use its line.")
+    writer = second_writer(new, backups)
+    for each in rivals(new, backups):
+        if each is not writer:
+            TERMINAL.warn(
+                f"Kept {name(each)}, the last from another copy or an earlier state of this store. Once you no "
+                f"longer need that line, {removal}."
+            )
+    if writer is None:
+        return None
+    found = SecondCopy(
+        f"another copy of this store also makes backups, such as {name(writer)}", take_over_command(directory)
+    )
+    TERMINAL.warn(f"Warning: {found.text}; {found.next_step}.")
+    return found
+
+
+def divergence_text(own: About, backups: Sequence[About], name: Callable[[About], str]) -> str:
+    """Return the reason why a store is not the owner."""
+    valid = [each for each in backups if not is_diverged(each) and each.at != own.at]
+    if not valid:
+        return "another copy of this store owns the backups"
+    owner = max(reversed(valid), key=lambda each: each.claim)
+    if owner.claim.installation == own.claim.installation:
+        head = newest_of_owner([each for each in valid if each.instance_id == own.instance_id]) or owner
+        return f"this store is a second copy, or has gone back in time: it does not continue {name(head)}"
+    if own.claim.installation in owner.claim.replaces:
+        return f"another installation of this store has taken over, and has made {name(owner)}"
+    return f"this is a restored copy, and another installation of the store has gone on to make {name(owner)}"
+
+
+def review_directory(config: Config, generation: Path) -> Diverged | None:
+    """Report and record what a new local backup has found, and return the error if its store has diverged."""
+    directory, store_id = generation.parent, read_manifest(generation).store_id
+    backups = backups_of(directory, store_id)
+
+    def name(about: About) -> str:
+        return next(f"the backup {path}" for path, each in backups.items() if each is about)
+
+    found = review(backups[generation], list(backups.values()), name, directory, "delete its backups")
+    try:
+        record_second_copy(config, directory, found)
+    except OSError as error:
+        TERMINAL.warn(f"Warning: the status will not show whether this store has diverged: {error.strerror}.")
+    return as_error(found)
+
+
+def as_error(found: SecondCopy | None) -> Diverged | None:
+    """Return the error for a store that has diverged."""
+    if found is None or not found.is_diverged:
+        return None
+    return Diverged(f"{found.text}. This backup was made, but a restore may pass over it; {found.next_step}")
+
+
+def take_over_command(directory: Path) -> str:
+    """Return the running command with ``--take-over``, so that its backup has the usual content and rules."""
+    command = ["callfs", *sys.argv[1:], "--take-over"]
+    if is_scheduled(directory):
+        with suppress(KeyError):
+            command = ["runuser", "-u", pwd.getpwuid(os.geteuid()).pw_name, "--", *command]
+    return shlex.join(command)
