@@ -21,6 +21,9 @@ Foreign, new, and answers an own token  Likewise, and raise the alarm. No rewind
 A *seat* is a database's address on one running machine. A node that waits deletes nothing from the bucket, and
 only reads its witness. It proceeds once the claim has had no answer for :data:`QUIET_INTERVALS` intervals. An
 idle cluster only reads the claim, once per interval.
+
+Silence does not end the alarm, because the other side may only be rebooting. Until a person ends it, the nodes keep
+answering, but none proceeds.
 """
 
 from __future__ import annotations
@@ -51,6 +54,7 @@ from callfs.storage.context import StorageContext
 from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import Finding, Verdict, warning
 
+ALARM = "second_database"
 INTERVAL_SECONDS = 10.0
 QUIET_INTERVALS = 3.5
 """The wait covers the other side's next check, even if its maintenance lease must first pass to another node."""
@@ -107,13 +111,33 @@ async def check_second_database(store: IMetadataStore) -> list[Finding]:
     if not (rival := (await _CLAIMS.read(store)).rival):
         return []
     text = (
-        f"{rival} uses this bucket with a second database, a copy of this one. Nothing is deleted from the bucket"
+        f"{rival} has used this bucket with a second database, a copy of this one. Nothing is deleted from "
+        "the bucket"
     )
     step = (
         "stop the nodes of the database that you do not want to keep, or give them their own copy of the bucket. "
-        "The remaining nodes end the alarm within a minute"
+        f"A minute later, run callfs status --acknowledge {ALARM} on a running node of the one that you keep"
     )
-    return [Finding(Code.SECOND_DATABASE, about(Kind.S3), text, step, Verdict.AT_RISK, alarm="second_database")]
+    return [Finding(Code.SECOND_DATABASE, about(Kind.S3), text, step, Verdict.AT_RISK, alarm=ALARM)]
+
+
+async def resume_deletions(store: IMetadataStore, at: int) -> None:
+    """
+    End the alarm.
+
+    :raises callfs.errors.Conflict: the second database may still be running.
+    """
+
+    def change(old: _Claims) -> _Claims:
+        if not old.seats:
+            raise Conflict(
+                "the second database may still be running. Stop it, check that the bucket is reachable, and try "
+                "again in a minute"
+            )
+        return replace(old, rival="")
+
+    await extend_hold(store, at, before_at=at)  # the other database's uploads may be somebody's only copy
+    await _CLAIMS.change(store, at, change)
 
 
 class Claimant:
@@ -189,14 +213,14 @@ class Claimant:
             return
         known = await _CLAIMS.read(self._store)  # after the claim, because its token was recorded before it
         if claim is None or claim.is_released or (claim.token not in known.tokens and claim.seat == self._seat()):
-            await self._confirm_seat(known)  # first, or a node on the same seat that saw the claim would wait
+            await self._confirm_seat()  # first, or a node on the same seat that saw the claim would wait
             await self._write()
-            self._proceed()
+            self._proceed(known)
         elif claim.token not in known.tokens:
             await self._answer(claim, known)
         elif self._seat() in known.seats and not self._owes_claim:
             self._last = claim
-            self._proceed()
+            self._proceed(known)
         else:
             await self._wait(claim, known)
 
@@ -217,8 +241,8 @@ class Claimant:
         elif claim != self._last:  # another node of this database may have overwritten an answer
             self._last, self._quiet_since_seconds = claim, seconds
         elif seconds - self._quiet_since_seconds >= QUIET_INTERVALS * INTERVAL_SECONDS:
-            await self._confirm_seat(known)
-            self._proceed()
+            await self._confirm_seat()
+            self._proceed(known)
 
     async def _write(self, answers: str = "") -> None:
         self._owes_claim = True
@@ -228,13 +252,11 @@ class Claimant:
         self._owes_claim = False
         self._last, self._quiet_since_seconds = claim, self._clock.seconds()
 
-    async def _confirm_seat(self, known: _Claims) -> None:
-        if known.rival:  # the other database's uploads may be somebody's only copy
-            await extend_hold(self._store, self._now(), before_at=self._now())
-        await self._change(lambda old: replace(old, seats=_remember(self._seat(), old.seats), rival=""))
+    async def _confirm_seat(self) -> None:
+        await self._change(lambda old: replace(old, seats=_remember(self._seat(), old.seats)))
 
-    def _proceed(self) -> None:
-        self.is_sole, self._quiet_since_seconds = True, None
+    def _proceed(self, known: _Claims) -> None:
+        self.is_sole, self._quiet_since_seconds = not known.rival, None
 
     async def _change(self, change: Callable[[_Claims], _Claims]) -> None:
         await _CLAIMS.change(self._store, self._now(), change)

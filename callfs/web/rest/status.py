@@ -177,7 +177,8 @@ class StatusResource:
         """
         Acknowledge an alarm about a past event.
 
-        This ends the alarm corruption, or one that ends in _purge or _refusal, until the next such event.
+        This ends the alarm corruption, or one that ends in _purge or _refusal, until the next such event. For
+        second_database, it also resumes the deletions from the bucket.
         """
         await self._acknowledge(request.captured["alarm"])
 

@@ -4,6 +4,7 @@ import sqlite3
 import subprocess
 import sys
 from contextlib import closing
+from functools import partial
 
 import pytest
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
@@ -32,7 +33,7 @@ def diskless():
 
 
 def check_both_sides(production, copy):
-    """Check that neither side deletes the objects of ``/a`` and ``/b``, until the copy has stopped."""
+    """Check that neither side deletes the objects of ``/a`` and ``/b``, until a person says so."""
     shared = objects(production)
     production.client().stored("/after the copy")
     assert copy.start(launcher=EAGER).client().put("/a", b"from the copy").status == 200
@@ -50,6 +51,9 @@ def check_both_sides(production, copy):
 
     assert copy.terminate() == 0
     assert "second database" in run(copy, "fsck --adopt-unclaimed", 1)
+    assert "--acknowledge second_database" in str(wait_for(production, "second_database"))
+    acknowledge = partial(production.client("carol").request, "DELETE", "/v1/status/alarms/second_database")
+    eventually(lambda: acknowledge().status == 204, within_seconds=60, what="the silence of the copy")
     wait_for_end(production, "second_database")
     eventually(lambda: len(shared & objects(production)) == 1, within_seconds=30, what="the delayed deletion")
     assert production.client().content("/a") == b"a"

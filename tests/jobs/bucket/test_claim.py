@@ -6,10 +6,18 @@ from functools import partial
 from types import SimpleNamespace
 
 import pytest
+from msgspec import json
 from twisted.internet.defer import fail, succeed
 
 from callfs.errors import Conflict, PeerUnavailable
-from callfs.jobs.bucket.claim import INTERVAL_SECONDS, Claimant, ClaimWatch, check_second_database
+from callfs.jobs.bucket.claim import (
+    INTERVAL_SECONDS,
+    Claim,
+    Claimant,
+    ClaimWatch,
+    check_second_database,
+    resume_deletions,
+)
 from callfs.jobs.maintenance.fsck_hold import held_blobs
 from callfs.jobs.purge.early_tiering import EarlyTiering
 from callfs.metadata.commands import WriteRecords
@@ -73,9 +81,39 @@ class ClaimTests(EngineCase):
             await copy.require_sole()
 
         upload = (await self.put("/file")).inode.blob
-        await self.intervals(5, copy)
+        await self.intervals(10, copy)
+        assert (await self.alarms(), copy.is_sole) == ([True, True], False)
+        await resume_deletions(self.other, self.now())
+        await self.intervals(1, copy)
         assert (await self.alarms(), copy.is_sole) == ([True, False], True)
         assert (await held_blobs(self.other))(upload.id)
+
+    async def rivals(self):
+        nodes = await self.start(self.store, "original"), await self.start(self.other, "copy")
+        await self.intervals(2, *nodes)
+        assert await self.alarms() == [True, True]
+        return nodes
+
+    async def test_no_claim_and_no_restart_ends_the_alarm(self):
+        await self.rivals()
+        released, in_place = Claim("1", "original", "", is_released=True), Claim("2", "copy", "")
+        for data in (self.bucket.data, None, b"damaged", *map(json.encode, (released, in_place))):
+            self.bucket.data = data
+            nodes = [await self.start(self.other, seat) for seat in ("copy", "another node")]
+            for _ in range(10):
+                assert not any(each.is_sole for each in nodes)
+                await self.intervals(1, *nodes)
+        await resume_deletions(self.other, self.now())
+        await self.intervals(5, *nodes)
+        assert all(each.is_sole for each in nodes)
+
+    async def test_the_alarm_cannot_be_ended_while_the_other_side_answers(self):
+        original, copy = await self.rivals()
+        for _ in range(6):
+            await self.intervals(1, copy, original)
+            with pytest.raises(Conflict, match="may still be running"):
+                await resume_deletions(self.other, self.now())
+        assert await self.alarms() == [True, True]
 
     async def test_nodes_of_one_database_raise_no_alarm_and_come_to_rest(self):
         nodes = [await self.start(self.store, seat) for seat in "abca"]
