@@ -59,8 +59,10 @@ def connect(
     :param own_certificate: whether to also trust this configuration's certificate at ``url``, regardless of its
         issuer.
     :param token_for: the ID of the diskless node at ``url``, to send its token instead of the secret.
-    :raises DaemonFailure: ``url`` is invalid, or the secret cannot be sent in a header.
+    :raises DaemonFailure: ``url`` is invalid or is given on a trial, or the secret cannot be sent in a header.
     """
+    if url is not None and config.server.trial:
+        raise DaemonFailure(f"this server is a trial, which contacts no other node, such as {url}")
     scheme = "https" if config.tls else "http"
     peer_scheme = "https" if config.peer_tls else "http"
     base = default_base_url(config.server.listen_addr, scheme) if url is None else base_url(url, peer_scheme)
@@ -79,9 +81,10 @@ def node_url(config: Config, instance_id: str, url: str) -> str | None:
     Return the URL for :func:`connect` of a registered node, or ``None`` to reach it locally.
 
     The public name of a node with automatic HTTPS may lead to another host, which must not get the secret.
+    That of a trial leads to the original.
     """
     is_own = instance_id == config.instance_discovery.instance_id or url == config.advertise_url
-    return None if is_own and config.server.acme_domains else url
+    return None if is_own and (config.server.acme_domains or config.server.trial) else url
 
 
 def administrator_client(config: Config, timeout_seconds: float | None = None) -> Client:

@@ -22,7 +22,6 @@ from callfs.jobs.health.failed_backup import find_or_record_failure
 from callfs.jobs.notifications.delivery import Attempt, Outcome, send_test
 from callfs.jobs.notifications.without_daemon import report, report_once
 
-_NOBODY = "Nobody is notified, because notifications.urls is not set."
 _TIMEOUT_SECONDS = 120.0
 """Enough for a round of the daemon that is in progress, and for another one."""
 
@@ -33,7 +32,7 @@ def try_notifications(config: Config) -> Attempts:
         with local_client(config, _TIMEOUT_SECONDS) as client:
             return ask_for_test(client)
     click.echo("The daemon is not serving requests, so this command sends the test itself.", err=True)
-    return _as_json(send_test(config.notifications, config.external_url))
+    return _as_json(send_test(config.active_notifications, config.external_url))
 
 
 def _is_serving(config: Config) -> bool:
@@ -49,8 +48,8 @@ def report_failed_backup() -> Attempts:
     config = _load_for_report()
     problem, is_in_status = find_or_record_failure(config, time.time())
     attempts = None
-    if not config.notifications.urls:
-        click.echo(_NOBODY, err=True)
+    if not config.active_notifications.urls:
+        _explain_silence(config)
     elif is_in_status:
         try:
             reported = connect(config, timeout_seconds=_TIMEOUT_SECONDS).post("/v1/internal/notify", {})
@@ -67,11 +66,16 @@ def report_failed_daemon() -> Attempts:
     from callfs.jobs.notifications.notifier import startup_problem  # it is slow to import
 
     config = _load_for_report()
-    if not config.notifications.urls:
-        click.echo(_NOBODY, err=True)
+    if not config.active_notifications.urls:
+        _explain_silence(config)
     text = "its service has failed or cannot start, for example because a disk is not mounted"
     problem = startup_problem(config.instance_discovery.instance_id, text)
     return _as_json(report_once(config, problem, time.time()) or report(config, problem))
+
+
+def _explain_silence(config: Config) -> None:
+    reason = "this server is a trial" if config.server.trial else "notifications.urls is not set"
+    click.echo(f"Nobody is notified, because {reason}.", err=True)
 
 
 def _load_for_report() -> Config:

@@ -119,6 +119,6 @@ def _try_notifications(server: str) -> Attempts:
     if not attempts:
         raise CallFSError(
             "no receiver is configured; set notifications.urls or notifications.heartbeat_url, and run "
-            "systemctl reload callfs"
+            "systemctl reload callfs. A trial notifies nobody"
         )
     return attempts

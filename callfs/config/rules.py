@@ -402,6 +402,17 @@ def _erasure(config: Config) -> Iterator[Problem]:
         yield Problem("erasure.automatic", "needs erasure.enabled: true")
 
 
+def _trial(config: Config) -> Iterator[Problem]:
+    is_alone = config.metadata_store.type == "sqlite" and not has_peers(config)
+    if config.server.trial and not (is_alone and config.backend.localfs_root_path):
+        yield Problem(
+            "server.trial",
+            "needs a single node with SQLite, local locks and a data directory, because the original may use any "
+            "other database, lock service or peer: remove those from metadata_store, raft, dlm and "
+            "instance_discovery",
+        )
+
+
 _RULES: tuple[Callable[[Config], Iterator[Problem]], ...] = (
     _users,
     _root_user,
@@ -422,4 +433,5 @@ _RULES: tuple[Callable[[Config], Iterator[Problem]], ...] = (
     _workers,
     _raft,
     _erasure,
+    _trial,
 )

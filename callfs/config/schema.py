@@ -43,6 +43,7 @@ from callfs.model import MAX_LINK_SECONDS
 
 KIB, MIB, GIB = 1024, 1024**2, 1024**3
 AUTO = "auto"
+TRIAL = "server.trial"
 
 _USER_ID = (r"[A-Za-z0-9._@-]{1,64}", "1 to 64 of A-Z a-z 0-9 . _ @ -")
 USER_ID = Matching(*_USER_ID)
@@ -121,6 +122,7 @@ class ServerConfig:
     upload_expiry: Seconds = 7 * 86400.0
     basic_over_http: Flag = False
     workers: Annotated[int | str, IntegerOr(AUTO, 1, 64)] = AUTO
+    trial: Flag = False
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -434,6 +436,11 @@ class Config:
         server = self.server
         has_both = server.cert_file is not None and server.key_file is not None
         return server.protocol == "https" or (server.protocol == "auto" and (has_both or bool(server.acme_domains)))
+
+    @property
+    def active_notifications(self) -> NotificationsConfig:
+        """The receivers that may be contacted. A trial keeps the original's for its promotion, and uses none."""
+        return NotificationsConfig() if self.server.trial else self.notifications
 
     @property
     def acme_path(self) -> Path | None:

@@ -103,7 +103,8 @@ class BucketChecks:
         self._bucket = bucket
         self.probe = PeerProbe(context, bucket.bucket, reports)
         claimant = build_claimant(config, context.metadata, bucket, context.clock)
-        self.claim = ClaimWatch(context, claimant, lambda: bucket.gate.is_open)
+        # A trial makes no claim, so it never counts as the only database.
+        self.claim = ClaimWatch(context, claimant, lambda: bucket.gate.is_open and not config.server.trial)
 
     async def verify(self) -> None:
         """Run the first checks, before the gate opens. Raises the errors of :meth:`PeerProbe.verify`."""

@@ -20,7 +20,7 @@ def apply_config(node: Node, config: Config) -> None:
     node.filesystem.replace_link_secrets(encode_secrets(config.auth.single_use_link_secret))
     node.webhook_sender.masters = master_secrets(config)
     node.webhook_sender.guard.allowed_networks = config.webhooks.allowed_networks
-    node.notifier.configure(config.notifications)
+    node.notifier.configure(config.active_notifications)
     node.sign_in.reload(config)
     node.enrollment.config = config
     node.encryption.keys.path = config.encryption.key_file

@@ -244,6 +244,8 @@ class NodeService(Service):
 
     def _start_renewal(self) -> None:
         renewal, listener = self._node.certificates.renewal, self._node.challenge_listener
+        if self._config.server.trial:  # its orders would count against the original's limits at the CA
+            return
         if renewal is not None and listener is not None and not self._is_stopping:
             address = self._config.server.acme_listen_addr
             renewal.start(

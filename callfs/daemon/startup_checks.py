@@ -17,6 +17,7 @@ from callfs.daemon.process import wall_clock
 from callfs.daemon.readiness import ReadinessChecks
 from callfs.daemon.storage import LocalDisk
 from callfs.errors import PeerUnavailable, StartupError
+from callfs.jobs.bucket.trial import hold_after_trial
 from callfs.metadata.commands import RegisterInstance
 from callfs.metadata.go_server import GoServerDatabase
 from callfs.metadata.interfaces import WrongStore
@@ -169,12 +170,17 @@ class IdentityChecks:
     async def verify_bucket(self) -> None:
         """Verify that the bucket belongs to the metadata store. The bucket is inaccessible until this succeeds."""
         store, bucket, checks = self._node.store, self._node.bucket, self._node.bucket_checks
-        if bucket is not None and checks is not None:
+        if bucket is None or checks is None:
+            return
+        await hold_after_trial(store, wall_clock(), self._config.server.trial)
+        if not self._config.server.trial:
             await bucket.bucket.verify_or_claim(store.store_id, store.was_empty, self._references_s3_blobs)
             if fingerprints := await self._node.encryption.confirm():
                 await bucket.bucket.mark_encrypted(fingerprints, {})
             await checks.verify()
-            bucket.gate.open_gate()
+        elif await bucket.bucket.owner() is not None:  # a new prefix is claimed after the promotion
+            await bucket.bucket.verify(store.store_id, store.was_empty)
+        bucket.gate.open_gate()
 
     async def _references_s3_blobs(self) -> bool:
         """Return whether any file has a copy in the bucket. Scans all blobs until it finds one."""

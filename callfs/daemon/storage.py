@@ -224,7 +224,7 @@ def build_shared_bucket(
             on_recovered()
 
     bucket = S3Backend(
-        S3Settings.from_config(config.backend, config.server.file_op_timeout),
+        S3Settings.from_config(config.backend, config.server.file_op_timeout, is_trial=config.server.trial),
         reactor=reactor,
         pool=pool,
         now=now,
@@ -263,6 +263,7 @@ def build_peer_clients(
         buffer_bytes=lambda: memory.buffer_bytes,
         policy=VerifiedPeers(),
         connect_seconds=config.server.file_op_timeout,
+        is_closed=config.server.trial,  # the registered nodes are the original's, and accept this one's secret
     )
     context = PeerContext(
         client=client,

@@ -20,7 +20,7 @@ import msgspec
 
 from callfs.config.display import revealed_value
 from callfs.config.loader import LoadedConfig
-from callfs.config.schema import Config
+from callfs.config.schema import TRIAL, Config
 from callfs.encryption import files
 from callfs.encryption.keys import Key
 from callfs.encryption.messages import context_of
@@ -86,7 +86,7 @@ def collect_settings(
     values = {
         key: revealed_value(key, value)
         for key, value in config.items()
-        if key in loaded.sources or value != defaults[key]
+        if key != TRIAL and (key in loaded.sources or value != defaults[key])
     }
     directory = None if backup_directory is None else str(backup_directory)
     saved = SavedSettings(values=values, backup_directory=directory, keep=keep)

@@ -135,6 +135,7 @@ class Code(StrEnum):
     # Configuration
     CONFIGURATION_WARNING = "configuration_warning", "The configuration needs a correction."
     CONFIGURATION_DOUBT = "configuration_doubt", "A setting is valid, but may be a mistake."
+    TRIAL = "trial", "The server is a trial of a restore."
     CERTIFICATE_UNREADABLE = "certificate_unreadable", "A certificate file cannot be read."
     CERTIFICATE_NOT_YET_VALID = "certificate_not_yet_valid", "A certificate is not valid yet."
     CERTIFICATE_EXPIRING = "certificate_expiring", "A certificate expires soon, or has expired."

@@ -62,6 +62,7 @@ server:
   #basic_over_http: false   # allow remote WebDAV clients to send their keys without TLS
   # Number of processes that serve clients; auto means one per core, up to 8, as far as limits.memory allows
   #workers: auto
+  #trial: false   # set by "callfs setup --restore --trial"
 
 auth:
   # Maps each user ID to a key, or to a list of keys during rotation. Keys need at least 16 characters. Generate one:

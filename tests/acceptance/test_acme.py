@@ -377,3 +377,11 @@ def test_off(start_daemon, pebble):
         socket.create_connection((daemon.host, pebble.challenge_port))
     assert daemon.terminate() == 0
     assert (pebble.log(), (daemon.root / ".acme").exists()) == (before, False)
+
+
+def test_a_trial_orders_no_certificate(node, pebble):
+    pebble.start()
+    node.write_config({"server": {"trial": True}})
+    assert "neither orders nor renews" in finding(node.start())["text"]
+    with pytest.raises(ConnectionRefusedError):  # the job opens this port before it contacts the CA
+        socket.create_connection((node.host, pebble.challenge_port))

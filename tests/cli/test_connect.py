@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import socket
 import threading
+from dataclasses import replace
 
 import pytest
 
-from callfs.cli.connect import connect, run_or_exit
+from callfs.cli.connect import connect, node_url, run_or_exit
 from callfs.client.daemon import DaemonFailure
 from callfs.config.schema import AuthConfig, Config, ServerConfig
 from callfs.config.secret import Secret
@@ -29,6 +30,13 @@ def failure(behaviour: Behaviour, timeout_seconds: float = 10.0) -> DaemonFailur
     with played(behaviour) as daemon, pytest.raises(DaemonFailure) as caught:
         connect(configuration(), daemon.url, timeout_seconds).get(PATH)
     return caught.value
+
+
+def test_a_trial_reaches_only_itself() -> None:
+    config = replace(configuration(), server=ServerConfig(protocol="http", trial=True))
+    with played(lambda _: {}) as original, pytest.raises(DaemonFailure, match="is a trial"):
+        connect(config, original.url).get(PATH)
+    assert node_url(config, config.instance_discovery.instance_id, original.url) is None
 
 
 class TestAsking:

@@ -24,7 +24,13 @@ from callfs.offline.backup.verify import verify_backups
 from callfs.offline.generation import IDENTITY, MANIFEST, read_manifest
 from callfs.offline.offsite.repository import ADDRESS, KEEP_ALL, PASSWORD, Repository
 from callfs.offline.reporting import CommandFailed
-from callfs.offline.saved_settings import SettingsOrder, format_recovery_key, recovery_key_file, settings_digest
+from callfs.offline.saved_settings import (
+    SettingsOrder,
+    collect_settings,
+    format_recovery_key,
+    recovery_key_file,
+    settings_digest,
+)
 from tests.cli.backups.test_making import NOW, STORE, Node, blob_id
 from tests.support.disk_calls import DiskCalls
 from tests.support.postgres import shared_server
@@ -162,6 +168,48 @@ def test_an_older_backup_does_not_undo_keeping_all_snapshots(site, monkeypatch, 
         )
         options = {"restore": site.variables[ADDRESS], "offsite_credentials": credentials, "snapshot": "1234"}
     assert site.plan(**options).answers.repository.keeps_all
+
+
+@pytest.mark.parametrize(
+    "shared",
+    [
+        {"metadata_store": {"type": "postgres", "dsn": "host=127.0.0.1 port=1"}},
+        {"metadata_store": {"type": "redis", "redis_addr": "127.0.0.1:1"}},
+        {"dlm": {"type": "redis", "redis_addr": "127.0.0.1:1"}},
+        {"instance_discovery": {"peer_endpoints": {"node-2": "http://127.0.0.1:1"}}},
+    ],
+    ids=["postgres", "redis", "locks", "peers"],
+)
+def test_a_trial_shares_no_database(site, shared):
+    site.backup()
+    site.config_file.write_text(json.dumps(json.loads(site.config_file.read_text()) | shared))
+    site.installation = inspect(None)
+    with pytest.raises(CommandFailed, match="needs a single node with SQLite"):
+        site.plan(trial=True)
+
+
+def test_a_trial_refuses_the_servers_own_data(site):
+    site.backup()
+    with pytest.raises(CommandFailed, match="A trial needs an empty data directory"):
+        site.plan(trial=True)
+
+
+@pytest.mark.parametrize("is_trial", [False, True])
+def test_a_trial_does_not_mark_a_damaged_backup(site, is_trial):
+    generation = site.backup()
+    shutil.rmtree(site.node.root)
+    site.node.root.mkdir()
+    shutil.rmtree(generation / "blobs")
+    before = set(generation.iterdir())
+    with pytest.raises(CommandFailed, match="damaged in the backup"):
+        site.plan(trial=is_trial)
+    assert (set(generation.iterdir()) == before) == is_trial
+
+
+def test_the_saved_settings_never_make_a_trial(site):
+    site.installation.service.environment["CALLFS_SERVER__TRIAL"] = "true"
+    assert (loaded := site.installation.load()).config.server.trial
+    assert "server.trial" not in collect_settings(loaded, None).values
 
 
 def test_a_lone_backup_by_hand_warns_of_the_offsite_backups(site):

@@ -13,7 +13,7 @@ server: {listen_addr: ":8443", protocol: auto, hsts: max-age=31536000, enable_qu
   shutdown_timeout: 30s,
   min_free_bytes: 1GiB, max_upload_bytes: 10GiB, max_websocket_upload_bytes: 100MiB, page: true,
   upload_expiry: 168h, basic_over_http: false, workers: auto, trusted_proxies: [], cors_origins: [],
-  strict_paths: false,
+  strict_paths: false, trial: false,
   acme_domains: [], acme_email: null, acme_ca_file: null, acme_listen_addr: ":80",
   acme_directory_url: "https://acme-v02.api.letsencrypt.org/directory"}
 auth: {admins: [], root_user: null, root_password: null,

@@ -7,6 +7,7 @@ from twisted.internet import reactor
 from twisted.internet.defer import fail, succeed
 from twisted.trial.unittest import TestCase
 
+from callfs.backends.peer.client import Recipient
 from callfs.daemon.node import build
 from callfs.daemon.process import CLOCK
 from callfs.daemon.process_model import ProcessModel
@@ -19,7 +20,9 @@ from callfs.metadata.history.policy import HistoryPolicy
 from callfs.metadata.sqlite.store import SqliteStore
 from callfs.model import HISTORY_ID
 from callfs.runtime.failpoints import no_failpoint
+from callfs.runtime.http.errors import ClientClosed
 from tests.backends.support import new_folder
+from tests.cli.servers import played
 from tests.config.support import Folder
 from tests.metadata.redis.binding import RedisBinding
 from tests.support.commands import ADMIN, Commands
@@ -97,6 +100,13 @@ class TestBucket(NodeCase):
         node = await self.open_node("metadata_store: {sqlite_path: metadata.sqlite3}", bucket)
         assert not await node.filesystem.context.may_delete_objects()
         assert not await node.janitor._may_delete_objects()
+
+
+class TestTrial(NodeCase):
+    async def test_no_request_reaches_another_node(self):
+        node = await self.open_node("metadata_store: {sqlite_path: metadata.sqlite3}\nserver: {trial: true}")
+        with played(lambda _: {}) as original, pytest.raises(ClientClosed):
+            await node.peer_clients.client.request(Recipient("node-2"), "GET", original.url, {})
 
 
 class TestRewind(RedisBinding, NodeCase):

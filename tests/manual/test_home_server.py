@@ -192,7 +192,7 @@ def test_scripted_setup(node, backup_disk):
     assert node.run(state) == before
 
     node.write("/etc/systemd/system/callfs-backup.service.d/override.conf", block("backup", "BACKUP_KEEP"))
-    schedule = f"on-terminal {block('backup', 'callfs setup')}"
+    schedule = f"on-terminal {block('backup', 'callfs setup --backup-dir')}"
     assert "Nothing to change." in node.run(schedule, typed="\n" * 5), "the guides name different directories"
     session = node.run("on-terminal callfs setup --backup-dir /backup", typed="\n\n\n\n\ny\n")
     assert "Warning: /backup is not on a separate disk" in session

@@ -37,6 +37,7 @@ class PeerClient:
     :param connect_seconds: the connection timeout.
     :param uses_tokens: returns whether all nodes accept the tokens of :mod:`callfs.config.node_token`.
     :param buffer_bytes: returns the size that a transfer's buffers should not exceed at the moment.
+    :param is_closed: whether all requests fail from the start.
     """
 
     def __init__(
@@ -48,11 +49,12 @@ class PeerClient:
         connect_seconds: float,
         uses_tokens: Callable[[], bool],
         buffer_bytes: Callable[[], int],
+        is_closed: bool = False,
     ) -> None:
         self.buffer_bytes = buffer_bytes
         self.uses_tokens = uses_tokens
         self._secrets = tuple(secrets)
-        self._closed = False
+        self._closed = is_closed
         self._client = HttpClient(
             reactor,
             reactor,

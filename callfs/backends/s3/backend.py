@@ -28,7 +28,7 @@ from callfs.backends.localfs.disk import no_space_error
 from callfs.backends.localfs.labels import Label
 from callfs.backends.s3.bucket_identity import ReferencesBlobs, S3Identity
 from callfs.backends.s3.client import S3Client
-from callfs.backends.s3.errors import Cause, S3Fault, S3Refusal, advice
+from callfs.backends.s3.errors import Cause, S3Fault, S3ReadOnly, S3Refusal, advice
 from callfs.backends.s3.labels import ObjectLabel, parse_label
 from callfs.backends.s3.multipart_requests import S3Copier, S3Multipart
 from callfs.backends.s3.objects import LIST_PAGE_SIZE, OpenObject, S3Objects
@@ -48,7 +48,7 @@ from callfs.backends.shared_digest import SharedDigest
 from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.backends.whole_blobs import store_in_steps
 from callfs.encryption.keys import Fingerprints, Keyring
-from callfs.errors import CallFSError, InternalError, PeerUnavailable, ServiceUnavailable
+from callfs.errors import CallFSError, InsufficientStorage, InternalError, PeerUnavailable, ServiceUnavailable
 from callfs.ids import is_blob_id, key_number
 from callfs.model import ByteRange, encrypted_size
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred, shielded
@@ -65,9 +65,11 @@ def translate_write_error(error: S3Fault, settings: S3Settings, operation: str, 
     """
     Log a failed write, and return the error to raise to the caller. Clients never see the cause.
 
-    :return: ``InsufficientStorage`` if the bucket is full, ``PeerUnavailable`` if a retry may succeed, and
-        ``InternalError`` otherwise.
+    :return: ``InsufficientStorage`` if the bucket is full or read-only, ``PeerUnavailable`` if a retry may succeed,
+        and ``InternalError`` otherwise.
     """
+    if isinstance(error, S3ReadOnly):
+        return InsufficientStorage(str(error))
     _log_error(error, settings, operation, blob_id)
     if isinstance(error, S3Refusal) and error.cause is Cause.FULL:
         return no_space_error()

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IReactorTime
 
-from callfs.backends.s3.errors import Cause, ForeignReply, S3Closed, S3Fault, S3Refusal, S3Unreachable
+from callfs.backends.s3.errors import Cause, ForeignReply, S3Closed, S3Fault, S3ReadOnly, S3Refusal, S3Unreachable
 from callfs.backends.s3.request import RetryPolicy, S3Address, S3Request, S3Response
 from callfs.backends.s3.settings import S3Settings
 from callfs.backends.s3.signing import S3Credentials, signed_headers
@@ -210,6 +210,8 @@ class S3Client:
 
     async def _attempt(self, request: S3Request, inactivity_seconds: float) -> StreamingResponse:
         """Send a request once, and raise an error unless it succeeds."""
+        if self._settings.is_trial and request.method not in ("GET", "HEAD"):
+            raise S3ReadOnly
         credentials = None if self._is_aborted else await self._credentials.current()
         if credentials is None or self._is_aborted:
             raise S3Closed

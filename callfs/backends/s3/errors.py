@@ -198,6 +198,15 @@ class S3Closed(S3Unreachable):
         super().__init__("this node is stopping")
 
 
+class S3ReadOnly(S3Fault):
+    """The request was not sent, because it would change the bucket."""
+
+    is_transient = False
+
+    def __init__(self) -> None:
+        super().__init__("This server is a trial, which changes nothing in the bucket.")
+
+
 class S3Untrusted(S3Fault):
     """The server's TLS certificate could not be verified."""
 
@@ -262,7 +271,7 @@ class S3Refusal(S3Fault):
 def advice(error: S3Fault, settings: S3Settings) -> str:
     """Return a message for the operator with the location, the problem, the fix and S3's own error text."""
     where = f"The S3 tier ({settings.location}) can't be used."
-    if isinstance(error, S3NoCredentials):
+    if isinstance(error, S3NoCredentials | S3ReadOnly):
         return f"{where} {error}"
     if isinstance(error, S3Untrusted):
         return f"{where} {_UNTRUSTED_ADVICE} [{error}]"

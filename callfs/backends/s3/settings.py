@@ -17,6 +17,7 @@ class S3Settings:
     :param access_key: set together with ``secret_key``. If neither is set, the AWS credential chain is used.
     :param endpoint: the server's URL, or ``None`` for the AWS endpoint of the region.
     :param timeout_seconds: the inactivity timeout, from ``server.file_op_timeout``.
+    :param is_trial: whether the bucket is that of another server, and is only read.
     """
 
     bucket: str
@@ -31,9 +32,10 @@ class S3Settings:
     kms_key_id: str | None = None
     labels: bool = False
     timeout_seconds: float = 10.0
+    is_trial: bool = False
 
     @classmethod
-    def from_config(cls, backend: BackendConfig, timeout_seconds: float) -> S3Settings:
+    def from_config(cls, backend: BackendConfig, timeout_seconds: float, is_trial: bool = False) -> S3Settings:
         """
         Create the settings from the configuration.
 
@@ -54,6 +56,7 @@ class S3Settings:
             kms_key_id=backend.s3_kms_key_id,
             labels=backend.s3_labels,
             timeout_seconds=timeout_seconds,
+            is_trial=is_trial,
         )
 
     @property

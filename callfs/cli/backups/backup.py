@@ -207,6 +207,8 @@ def backup(
             raise click.UsageError("--verify cannot be combined with options that select what is saved")
         sys.exit(run_verify(directory))
     loaded = load_configuration(config_path(), warn=False)
+    if loaded.config.server.trial:
+        raise click.UsageError("a trial makes no backups; to make it the real server, run 'callfs setup --promote'")
     config, keep, settings = loaded.config, keep or (1 if given else DEFAULT_KEEP), None
     if include_settings:
         # A restore must not take the rules of a backup by hand for those of the timer.

@@ -234,7 +234,7 @@ def restore(
         environment, target = job_environment(reactor, pool), None
         if (bucket := build_shared_bucket(config, reactor, pool, Metrics(), wall_clock, keys=keys)) is not None:
             bucket.gate.open_gate()  # the restore claims the bucket before it writes
-            target = BucketTarget(bucket.bucket, bucket.blobs, environment)
+            target = None if config.server.trial else BucketTarget(bucket.bucket, bucket.blobs, environment)
         operation = (ClusterRestore if is_cluster else NodeRestore)(
             store, environment, config, generation, options, keys, target
         )

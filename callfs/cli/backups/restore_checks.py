@@ -69,12 +69,14 @@ async def bucket_problems(
         ]
     finally:
         await storage.bucket.blobs.close()
-    return [_bucket_problem(len(paths), is_in_backup)] if paths else []
+    return [_bucket_problem(len(paths), is_in_backup, config.server.trial)] if paths else []
 
 
-def _bucket_problem(lost: int, is_in_backup: bool) -> str:
+def _bucket_problem(lost: int, is_in_backup: bool, is_trial: bool) -> str:
     if not is_in_backup:
         advice = "This backup does not have it; use a newer backup, or one that was made with --include-s3"
+    elif is_trial:
+        advice = "A trial does not write to the bucket; to take it from the backup, start over with --bucket-lost"
     else:
         advice = "To take it from the backup, run the command again"
     return (

@@ -29,6 +29,8 @@ def require_convertible(server: Installation, options: NodeOptions) -> None:
     require_mounted(config)
     if server.restore_record.exists():
         raise SetupFailed("a restore is unfinished; run 'callfs setup --restore' again first")
+    if config.server.trial:
+        raise SetupFailed("this server is a trial; run 'callfs setup --promote' first")
     if not database.exists():
         raise SetupFailed(f"{database} does not exist, so there is nothing to convert; omit --convert")
     if options.node_id not in (None, node_id := config.instance_discovery.instance_id):

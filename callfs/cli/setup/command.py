@@ -28,7 +28,9 @@ from callfs.cli.setup.options import Options
 from callfs.cli.setup.plan import SIGNALS, Plan
 from callfs.cli.setup.prompts import Prompter
 from callfs.cli.setup.questions import Interview
+from callfs.cli.setup.restore.handover import handover_steps
 from callfs.cli.setup.restore.plan import RestorePlan
+from callfs.cli.setup.restore.trial import promotion_answers, promotion_warnings
 from callfs.cli.setup.service.plan import ServicePlan
 from callfs.cli.setup.settings import ACME, FILES, SELF_SIGNED, Answers
 from callfs.cli.setup.summary import summary
@@ -114,9 +116,7 @@ _LOCK = "/run/callfs-setup.lock"
 @click.option(
     "--heartbeat-file", metavar="FILE", help="File with a URL to call while all is well. An empty file removes it."
 )
-@click.option(
-    "--no-notifications", is_flag=True, help="Send no notifications or heartbeats, as in a trial restore."
-)
+@click.option("--no-notifications", is_flag=True, help="Send no notifications or heartbeats.")
 @click.option("--sftp/--no-sftp", default=None, help="Whether to serve SFTP, on port 2022.")
 @click.option("--s3/--no-s3", default=None, help="Whether to serve the S3 API, on port 9000, or 9443 of a proxy.")
 @click.option(
@@ -133,6 +133,10 @@ _LOCK = "/run/callfs-setup.lock"
     is_flag=True,
     help="With --restore: put the content that was in S3 on the disk, and use no bucket.",
 )
+@click.option(
+    "--trial", is_flag=True, help="With --restore: test the backup on a spare machine, beside the running original."
+)
+@click.option("--promote", is_flag=True, help="Make a trial the real server, and resume the old server's backups.")
 @click.option(
     "--install-only",
     is_flag=True,
@@ -175,6 +179,10 @@ def setup(**given: Any) -> None:
     configuration do not return. For a backup that was made by hand, the nightly job's options come from the newest
     nightly backup beside it. KEEP_ALL_SNAPSHOTS stays in offsite.env unless the file of --offsite-credentials sets
     it to no. A bucket that this machine's configuration names replaces the old server's.
+
+    A trial only reads the backup and any bucket. It makes no backups, sends no notifications, heartbeats or
+    webhooks, orders no certificate, and contacts no other node. It needs SQLite. With --trial, the options
+    --no-backup, --no-offsite and --no-notifications apply after the promotion.
 
     Exit status: 0 on success, 1 on failure, 2 on a wrong or missing answer or key, or a configuration error.
     """
@@ -252,6 +260,12 @@ def _configure(options: Options) -> None:
             "a restore is unfinished; run it again with --restore, and add any other options there. To give it up, "
             f"delete {installation.restore_record}"
         )
+    if options.promote:
+        _promote(options, installation, prompter)
+        return
+    if installation.config.server.trial:
+        options.check_for_trial()
+        options = replace(options, no_backup=True)
     answers = Interview(options, installation, prompter).answers()
     plan = Plan(installation, answers, TERMINAL)
     _show([step.text for step in plan.steps], plan.warnings(), options.dry_run)
@@ -286,6 +300,22 @@ def _restore(options: Options, installation: Installation, prompter: Prompter) -
         )
 
 
+def _promote(options: Options, installation: Installation, prompter: Prompter) -> None:
+    answers = promotion_answers(Interview(options, installation, prompter), installation)
+    if options.no_offsite:
+        answers = replace(answers, repository=None)
+    handover, plan = list(handover_steps(answers, installation.account)), Plan(installation, answers, TERMINAL)
+    warnings = [*promotion_warnings(installation, answers), *plan.warnings()]
+    _show([step.text for step in (*handover, *plan.steps)], warnings, options.dry_run)
+    if options.dry_run:
+        return
+    _confirm(plan.config.server if plan.needs_certificate else None, options.yes)
+    for step in handover:
+        step.run()
+    plan.apply()
+    _finish(installation, answers, plan, prompter)
+
+
 def _show(steps: list[str], warnings: Iterable[str], is_dry_run: bool) -> None:
     TERMINAL.say("Changes:" if steps else "Nothing to change.")
     for text in steps:
@@ -312,7 +342,9 @@ def _finish(installation: Installation, answers: Answers, plan: Plan, prompter: 
         require_writable(plan.config)
     prompter.forget()
     installation.restore_record.unlink(missing_ok=True)
-    if not installation.is_cluster and name_leads_elsewhere(plan.config):
+    if not plan.config.server.trial:
+        installation.trial_record.unlink(missing_ok=True)
+    if not (installation.is_cluster or plan.config.server.trial) and name_leads_elsewhere(plan.config):
         TERMINAL.warn(
             f"Warning: from this machine, {plan.config.external_url} leads to another server. Unless that is your "
             "proxy or router, check the name and its DNS record before anyone signs in there."
@@ -321,7 +353,7 @@ def _finish(installation: Installation, answers: Answers, plan: Plan, prompter: 
         TERMINAL.say(line)
     installation.run("status")  # it may ask for a backup or another disk, which is no failure of the setup
     has_receiver = answers.services.get(URLS) or answers.services.get(HEARTBEAT)
-    if has_receiver and installation.run("status", "--test-notification") != 0:
+    if has_receiver and not plan.config.server.trial and installation.run("status", "--test-notification") != 0:
         raise CommandFailed(
             "the server is running, but the test of the notifications failed; correct the URL with --notify-file "
             "or --heartbeat-file"

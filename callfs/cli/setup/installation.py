@@ -83,6 +83,11 @@ class Installation:
         return restore_record(self.config_file)
 
     @property
+    def trial_record(self) -> Path:
+        """The file that exists from a trial's restore until its promotion has succeeded."""
+        return self.config_file.with_name(".trial-backups")
+
+    @property
     def data_directories(self) -> list[Path]:
         """The directories to which a backup writes, apart from its destination."""
         root, metadata = self.config.backend.localfs_root_path, self.config.metadata_path

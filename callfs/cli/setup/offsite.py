@@ -268,7 +268,7 @@ def summary(repository: Repository, config: Config, config_file: Path) -> Iterat
     yield f"Each backup is also sent to {repository}."
     if is_deferred(config, config_file):
         yield "The next nightly backup takes over that repository. To start it now: systemctl start callfs-backup"
-        yield "If this is a trial, run 'callfs setup --no-offsite' before then."
+        yield "If the old server still uses it, run 'callfs setup --no-offsite' before then."
     elif not has_backup(repository, config, config_file):
         yield "The first off-site backup is outstanding. 'callfs status' will show its result."
     yield f"Keep a copy of {repository_file(config_file)} away from this machine, such as in a password manager."

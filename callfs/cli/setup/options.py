@@ -21,8 +21,12 @@ _CONFLICTS = (
     ("restore", "encrypt"),
     ("restore", "include-secrets"),
     ("restore", "offsite"),
+    ("trial", "backup-dir"),
+    *(("promote", each) for each in ("restore", "encrypt", "saved-copy", "offsite", "offsite-credentials")),
+    *(("promote", each) for each in ("include-secrets", "recovery-file", "no-secrets")),
 )
-_FOR_RESTORE = ("snapshot", "allow-damage", "bucket-lost")
+_FOR_RESTORE = ("snapshot", "allow-damage", "bucket-lost", "trial")
+_NOT_ON_TRIALS = ("backup-dir", "offsite", "offsite-credentials", "include-secrets", "recovery-file")
 _FOR_CLUSTERS = (
     "backup_dir",
     "no_backup",
@@ -72,6 +76,8 @@ class Options:
     snapshot: str | None
     allow_damage: bool
     bucket_lost: bool
+    trial: bool
+    promote: bool
     install_only: bool
     yes: bool
     dry_run: bool
@@ -94,6 +100,14 @@ class Options:
             raise CommandFailed(
                 f"this node is part of a cluster, where the setup manages only the backups; omit "
                 f"{', '.join(refused)}, and see the manual's pages on clusters"
+            )
+
+    def check_for_trial(self) -> None:
+        """Raise :class:`CommandFailed` for an option that would set up backups on an existing trial."""
+        if refused := [f"--{name}" for name in _NOT_ON_TRIALS if self._is_given(name)]:
+            raise CommandFailed(
+                f"this server is a trial, which makes no backups; omit {', '.join(refused)}, or first make it the "
+                "real server with 'callfs setup --promote'"
             )
 
     def _given_except(self, *allowed: str) -> list[str]:

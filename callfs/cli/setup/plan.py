@@ -119,7 +119,7 @@ class Plan:
     @property
     def needs_certificate(self) -> bool:
         """Whether the node has yet to get a valid certificate from its CA."""
-        if self._before.is_cluster or not self.config.server.acme_domains:
+        if self._before.is_cluster or self.config.server.trial or not self.config.server.acme_domains:
             return False
         issued = read_state(self.config).current
         return issued is None or issued.expires_at <= time.time()
@@ -205,7 +205,7 @@ class Plan:
         if not self._has_touched_service:
             return "Nothing was changed."
         _UNFINISHED.unlink(missing_ok=True)
-        if self._answers.is_restore:
+        if self._answers.is_restore and not self._before.service.is_running:
             return "The data is restored, but the service is stopped. Correct that, and run the same command again."
         return "The previous configuration is in effect again."
 

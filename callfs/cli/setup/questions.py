@@ -101,7 +101,7 @@ class Interview:
         return replace(answers, services=self._services(self._config, answers.certificate == PROXY))
 
     def restore_answers(
-        self, restored: Config, directory: str | None, store_id: str, lacks_listener: bool
+        self, restored: Config, directory: str | None, store_id: str | None, lacks_listener: bool
     ) -> Answers:
         """
         Ask what a backup does not tell.

@@ -27,6 +27,9 @@ def summary(installation: Installation, answers: Answers, plan: Plan) -> Iterato
     if answers.keys is not None:
         yield f"Encryption is on. Keep {answers.keys[1]} away from this machine and from the backups."
         yield "Without it or the key file, nobody can recover the files or the backups."
+    if config.server.trial:
+        yield from _trial(config)
+        return
     if answers.backup_directory is None:
         yield "There are no nightly backups. To start them, run 'callfs setup --backup-dir DIR'."
     else:
@@ -49,6 +52,13 @@ def summary(installation: Installation, answers: Answers, plan: Plan) -> Iterato
         yield "Nobody is notified of problems. To change that, run 'callfs setup --notify-file FILE'."
     if answers.is_restore:
         yield "Access is as it was at the time of the backup. Repeat any later removals of users, keys and links."
+
+
+def _trial(config: Config) -> Iterator[str]:
+    yield "This is a trial. It makes no backups, sends no notifications or webhooks, and only reads a bucket."
+    yield f"If {config.external_url}/ leads to the original, so do the trial's links. In a browser, use this"
+    yield "machine's address instead. The saved login always connects to this machine."
+    yield "To make this the real server, stop the original, and run 'callfs setup --promote'."
 
 
 def _access(installation: Installation, answers: Answers, plan: Plan) -> Iterator[str]:

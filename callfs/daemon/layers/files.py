@@ -62,7 +62,7 @@ def build_files(
     context = _build_context(config, runtime, adapters, storage, jobs)
     feed = ChangeFeed(adapters.store, reactor)
     address_guard = AddressGuard(reactor, config.webhooks.allowed_networks)
-    sender = Sender(reactor, address_guard, master_secrets(config), CLOCK.likeliest, rfc3339)
+    sender = Sender(reactor, address_guard, master_secrets(config), CLOCK.likeliest, rfc3339, config.server.trial)
     # The cache stops growing before the node would purge history to free space.
     cache = Cache(
         config.backend.localfs_root_path, config.thumbnails.cache_size, partial(disk_low_bytes, config.server)

@@ -95,9 +95,8 @@ def build_jobs(
     reconciler = Reconciler(storage, config.erasure.repair_delay)
     scrubber = Scrubber(storage, scrub_settings(config))
     monitor = Monitor(storage, reconciler, membership.raft.status if membership else lambda: None)
-    inspector = Inspector(
-        storage, reports, monitor.raft_status, config.metadata_store.type, config.integrity.max_backup_age
-    )
+    max_backup_age = 0 if config.server.trial else config.integrity.max_backup_age  # a trial makes no backups
+    inspector = Inspector(storage, reports, monitor.raft_status, config.metadata_store.type, max_backup_age)
     status_watch = StatusWatch(storage, inspector)
     overload_watch = OverloadWatch(
         runtime.queues,
@@ -259,7 +258,8 @@ def _add_feed_jobs(
             metrics=metrics,
         )
     )
-    jobs.add("the webhook dispatcher", dispatcher, stops_first=True)  # so that another node takes over at once
+    if not config.server.trial:
+        jobs.add("the webhook dispatcher", dispatcher, stops_first=True)  # so that another node takes over at once
     jobs.add("the usage job", UsageJob(instance_id, store, storage.now, clock, metrics, recent, lease))
     return trimmer, dispatcher
 

@@ -127,6 +127,7 @@ class Sender:
 
     :param now: returns the current timestamp.
     :param format_time: formats a timestamp as the API does.
+    :param is_trial: whether the webhooks are those of another server, so that nothing is sent.
     :ivar masters: the secrets from which webhook secrets are derived. New webhooks use the first. A reload replaces
         them.
     """
@@ -138,7 +139,9 @@ class Sender:
         masters: Sequence[bytes],
         now: Callable[[], int],
         format_time: Callable[[int], str],
+        is_trial: bool = False,
     ) -> None:
+        self._is_trial = is_trial
         self._format_time = format_time
         self.guard = guard
         self.masters = masters
@@ -169,6 +172,8 @@ class Sender:
         return await self._send(hook, f"msg_{hook.id}_{kind}-{at}", data)
 
     async def _send(self, hook: Hook, message_id: str, data: Mapping[str, Any]) -> Outcome:
+        if self._is_trial:
+            return Outcome(None, "this server is a trial, which sends no webhooks")
         key = signing_key(self.masters, hook.fingerprint, hook.id)
         if key is None:
             return Outcome(

@@ -237,6 +237,8 @@ def read_state(config: Config) -> AcmeState:
 
 def check_acme(config: Config, now: float, state: AcmeState | None) -> Finding:
     """Return the finding of automatic HTTPS. Without the daemon's ``state``, this call reads the files."""
+    if config.server.trial:
+        return Finding(Code.OK, _SUBJECT, "a trial neither orders nor renews a certificate")
     try:
         return describe(state or read_state(config), now)
     except OSError as error:

@@ -20,6 +20,7 @@ from callfs.jobs.health.acme import AcmeState, check_acme
 from callfs.jobs.health.arrays import check_arrays
 from callfs.jobs.health.offsite import check_offsite
 from callfs.jobs.health.second_copy import check_second_copies
+from callfs.jobs.health.trial import check_trial
 from callfs.runtime.copy_on_write import btrfs_of, has_no_cow
 from callfs.runtime.disk_space import DiskState, describe_free_space, disk_state
 from callfs.runtime.mounts import is_sandboxed
@@ -43,6 +44,7 @@ def check_machine(config: Config, pid: int | None, acme: AcmeState | None = None
     :param acme: the state of automatic HTTPS, if the caller is the daemon.
     """
     return [
+        *check_trial(config),
         *check_directories(config),
         *check_arrays(_directories(config)),
         *check_copy_on_write(config),

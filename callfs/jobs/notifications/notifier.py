@@ -114,7 +114,7 @@ class Notifier(Service):
         disk: JobRunner,
     ) -> None:
         self.waiting_for: str | None = "starting"
-        self._settings = config.notifications
+        self._settings = config.active_notifications
         self._server_url = config.external_url
         self._paths = receipts_paths(config)
         self._context = context

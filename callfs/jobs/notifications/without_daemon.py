@@ -21,7 +21,7 @@ from callfs.storage.findings import Finding
 
 def report(config: Config, problem: Finding) -> list[Outcome]:
     """Send a message about a problem that the status does not show. No later message calls it resolved."""
-    urls = config.notifications.urls
+    urls = config.active_notifications.urls
     message = _message(config, problem, Receipt())
     errors = deliver([(url, message) for url in urls])
     return [Outcome(receiver_name(index, urls[index]), error or None) for index, error in enumerate(errors)]
@@ -33,7 +33,7 @@ def report_once(config: Config, problem: Finding, now: float) -> list[Outcome] |
 
     :return: the state of each receiver, or ``None`` if nothing was sent because that cannot be recorded.
     """
-    paths, topic, urls = receipts_paths(config), topic_of(problem), config.notifications.urls
+    paths, topic, urls = receipts_paths(config), topic_of(problem), config.active_notifications.urls
     if not urls:
         return []
     saved = read_saved(paths)

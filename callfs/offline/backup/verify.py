@@ -73,12 +73,14 @@ def verify_backups(
     on_intact: Callable[[Path, Inventory], None] = lambda *_: None,
     on_damaged: Callable[[Path], None] = lambda _: None,
     keys: Keyring | None = None,
+    is_read_only: bool = False,
 ) -> bool:
     """
     Verify one backup, or all backups in a directory, and report the results.
 
     :param on_intact: called for each intact backup.
     :param on_damaged: called for each of the others.
+    :param is_read_only: whether to leave damaged backups unmarked.
     :return: whether all of them are intact.
     :raises NoBackup: there is no backup.
     :raises callfs.errors.KeysUnusable: a key of one of the backups is missing or wrong. The others were verified.
@@ -99,7 +101,7 @@ def verify_backups(
             skipped.append(generation)
     for warning in future_date_warnings(directory, now):
         report.warn(warning)
-    verifier = _Verifier(report, on_intact, keys)
+    verifier = _Verifier(report, on_intact, keys, is_read_only)
     damaged = [generation for generation in found if generation not in skipped and not verifier.verify(generation)]
     for generation in damaged:
         on_damaged(generation)
@@ -114,8 +116,13 @@ class _Verifier:
     """A verifier of successive backups. It reads a blob only once if they share it through a hard link."""
 
     def __init__(
-        self, report: Reporter, on_intact: Callable[[Path, Inventory], None], keys: Keyring | None
+        self,
+        report: Reporter,
+        on_intact: Callable[[Path, Inventory], None],
+        keys: Keyring | None,
+        is_read_only: bool,
     ) -> None:
+        self._is_read_only = is_read_only
         self._keys = keys
         self._report = report
         self._on_intact = on_intact
@@ -157,6 +164,8 @@ class _Verifier:
 
     def _record_damage(self, generation: Path, manifest: About) -> None:
         """Mark a backup and the newer ones, which may share its blobs, so that the next one reads them all."""
+        if self._is_read_only:
+            return
         try:
             series = list(history(generation.resolve().parent, manifest.instance_id))
             affected = series[series.index(generation.resolve()) :] if generation.resolve() in series else []

@@ -23,6 +23,7 @@ from callfs.cli.setup.settings import present_host
 from callfs.config.addresses import tcp_address
 from callfs.config.display import revealed_value
 from callfs.config.files import read_file
+from callfs.config.schema import TRIAL
 from callfs.config.types import is_file_reference
 from callfs.encryption.key_file import load_keyring
 from callfs.errors import KeysUnusable
@@ -62,6 +63,7 @@ class RestoredConfiguration:
     :param scratch: a private directory for temporary files.
     :param omitted: the full keys of the saved settings that are not restored.
     :param is_bucket_lost: whether the server continues without a bucket.
+    :param is_trial: whether the server is a trial. One atomic write sets that and the old settings.
     :ivar files: the content of the files that change, by path, with the configuration last.
     :ivar config: the configuration afterwards. The settings that name new files name a stand-in.
     :ivar repository: the old server's off-site repository, if it is known.
@@ -74,6 +76,7 @@ class RestoredConfiguration:
         scratch: Path,
         omitted: Collection[str],
         is_bucket_lost: bool,
+        is_trial: bool,
     ) -> None:
         self._installation = installation
         self._omitted = {*omitted, *_peer_settings(source)}
@@ -90,6 +93,8 @@ class RestoredConfiguration:
             settings, self._acme = self._replace_settings(saved), saved.acme
         if is_bucket_lost:
             settings |= _without_bucket(dict(config.items()) | settings)
+        if is_trial or config.server.trial:
+            settings[TRIAL] = is_trial or None
         if source.offsite_files and source.remote is None:
             self._add_repository(source.offsite_files, scratch, source.is_configured)
         if not source.shows_rules:
@@ -105,6 +110,8 @@ class RestoredConfiguration:
             self.files[recovery_key_file(path)] = format_recovery_key(source.recovery_key)
         stand_ins = {key: path for key in FILE_SETTINGS if isinstance(settings.get(key), Path)}
         self.config = installation.load_with(settings | stand_ins).config
+        if self.config.server.trial != bool(is_trial):
+            raise CommandFailed(f"the service's environment sets {TRIAL}; remove it with 'systemctl edit callfs'")
         self.files[path.resolve()] = installation.content_with(settings)
         self.files = {
             file: new for file, new in self.files.items() if not file.exists() or file.read_bytes() != new
@@ -195,7 +202,9 @@ class RestoredConfiguration:
                     checks.check_port(address, self._installation.service.pid, "change the setting")
             except checks.WrongAnswer as error:
                 yield f"the service may not start with the restored {key}: {error}"
-        if bucket := self.config.backend.s3_bucket_name:
+        if (bucket := self.config.backend.s3_bucket_name) and self.config.server.trial:
+            yield f"the trial reads files from the bucket {bucket}, and refuses uploads that belong there"
+        elif bucket:
             yield (
                 f"this server takes over the bucket {bucket}; if the old one still runs, both will lose files. If "
                 "that bucket is lost, first configure another, or add --bucket-lost"

@@ -19,19 +19,23 @@ from pathlib import Path
 import msgspec
 
 from callfs.cli.setup import checks, encryption, offsite, systemd
-from callfs.cli.setup.backups import Retention, adopt, adopt_backups, disk_warnings, hand_over
+from callfs.cli.setup.backups import Retention, adopt, disk_warnings, hand_over
 from callfs.cli.setup.installation import Installation
 from callfs.cli.setup.notifications import HEARTBEAT, URLS
 from callfs.cli.setup.options import Options
 from callfs.cli.setup.plan import write_drop_in
-from callfs.cli.setup.prompts import Prompter
+from callfs.cli.setup.prompts import NONE, Prompter
 from callfs.cli.setup.questions import Interview
 from callfs.cli.setup.restore.configuration import RestoredConfiguration
+from callfs.cli.setup.restore.handover import handover_steps
 from callfs.cli.setup.restore.source import Source
 from callfs.cli.setup.restore.target import Target
+from callfs.cli.setup.restore.trial import OldBackups
 from callfs.cli.setup.settings import Answers
 from callfs.cli.setup.step import Step
+from callfs.config.schema import TRIAL
 from callfs.offline.generation import CLUSTER, generations, history
+from callfs.offline.offsite.repository import Repository
 from callfs.offline.reporting import CommandFailed, Reporter
 from callfs.offline.saved_secrets import add_secrets
 from callfs.runtime.file_owner import preserve_ownership
@@ -51,21 +55,27 @@ class RestorePlan:
         self, options: Options, installation: Installation, prompter: Prompter, scratch: Path, report: Reporter
     ) -> None:
         self._options, self._installation, self._report = options, installation, report
+        self._check_trial()
         self._source = source = Source(options, installation, prompter, scratch, report)
         named = os.path.realpath(options.restore or "")
         if source.remote is not None:
             named = f"{source.remote[0]} {options.snapshot or ''}".strip()
         is_chosen = options.snapshot is not None or named == str(source.generation)
         self._target = Target(installation, source.about, named, source.is_configured, is_chosen)
+        if options.trial:
+            self._target.refuse_own_data()
         if self._target.lacks_database:
             self._target.refuse_other_database(source.settings)
         if options.bucket_lost:
             self._target.give_up_bucket()
-        # The URLs are never written, so that not even a failed or interrupted trial uses them.
+        # The URLs are never written, so that not even a failed or interrupted restore uses them.
         omitted = (URLS, HEARTBEAT) if options.no_notifications else ()
-        self._configuration = RestoredConfiguration(installation, source, scratch, omitted, options.bucket_lost)
+        self._configuration = RestoredConfiguration(
+            installation, source, scratch, omitted, options.bucket_lost, options.trial
+        )
         self._download = self._target.root.resolve() / ".download"
         self.config = self._configuration.config
+        self._old_backups = self._find_old_backups()
         self.answers = self._ask(prompter)
         self._retention = self._choose_retention()
         self.is_complete = True
@@ -74,24 +84,44 @@ class RestorePlan:
         self._preparation = list(self._preparation_steps())
         self._changes = [*self._store_steps(), *self._backup_steps()]
 
-    def _ask(self, prompter: Prompter) -> Answers:
-        source, repository, directory = self._source, self._configuration.repository, None
+    def _check_trial(self) -> None:
+        installation = self._installation
+        if self._options.trial:
+            installation.load_with({TRIAL: True})  # refuses a database server before anything connects to it
+        elif installation.config.server.trial and installation.restore_record.exists():
+            raise CommandFailed(
+                "the unfinished restore is a trial; add --trial, and afterwards run 'callfs setup --promote' if it "
+                "is to become the real server"
+            )
+
+    @property
+    def _repository(self) -> Repository | None:
+        return self._configuration.repository if self._source.remote is None else self._source.remote[0]
+
+    def _find_old_backups(self) -> OldBackups:
+        options, source, directory = self._options, self._source, None
         if source.settings is not None:
             directory = source.settings.backup_directory
-        if source.remote is not None:
-            repository = source.remote[0]
-        elif source.generation in generations(source.generation.parent):
+        if source.remote is None and source.generation in generations(source.generation.parent):
             directory = str(source.generation.parent)
-        interview = Interview(self._options, self._installation, prompter)
-        answers = interview.restore_answers(
-            self.config, directory, source.about.store_id, source.lacks_public_listener
-        )
-        if self._options.no_offsite or answers.backup_directory is None:
-            repository = None
         has_key = bool(source.recovery_key or source.fingerprints)
         had_secrets = source.settings is not None or bool(source.secrets.single_use_link_secret)
-        saves_settings = has_key and had_secrets and not self._options.no_secrets
-        return replace(answers, repository=repository, saves_settings=saves_settings)
+        return OldBackups(
+            directory=NONE if options.no_backup else directory,
+            is_offsite=self._repository is not None and not options.no_offsite,
+            saves_settings=has_key and had_secrets and not options.no_secrets,
+        )
+
+    def _ask(self, prompter: Prompter) -> Answers:
+        options, source, old = self._options, self._source, self._old_backups
+        if options.trial:
+            options = replace(options, no_backup=True)
+        answers = Interview(options, self._installation, prompter).restore_answers(
+            self.config, old.directory, source.about.store_id, source.lacks_public_listener
+        )
+        if old.is_offsite and answers.backup_directory is not None:
+            answers = replace(answers, repository=self._repository)
+        return replace(answers, saves_settings=old.saves_settings)
 
     @property
     def steps(self) -> list[Step]:
@@ -101,6 +131,9 @@ class RestorePlan:
     def outlook(self) -> Iterator[str]:
         """Yield what the ordinary plan does afterwards."""
         yield f"Start the service at {self.answers.host or self.config.external_url}"
+        if self._options.trial:
+            yield "Run as a trial: make no backups, and send no notifications, heartbeats or webhooks"
+            return
         if self.answers.backup_directory is not None:
             yield f"Back up to {self.answers.backup_directory} now and every night (keep {self._retention})"
             directory, store_id = self.answers.backup_directory, self._source.about.store_id
@@ -110,11 +143,11 @@ class RestorePlan:
         if (repository := self.answers.repository) is not None:
             action = "keep" if repository.keeps_all else "expire"
             yield f"Send each backup to {repository}, and {action} the old server's snapshots there"
-            yield "Take over that repository with the next nightly backup (for a trial, add --no-offsite)"
+            yield "Take over that repository with the next nightly backup (for a test, add --trial)"
         restored = dict(self.config.items())
         for key, name in ((URLS, "notifications"), (HEARTBEAT, "heartbeats")):
             if restored[key] and key not in self.answers.services:
-                yield f"Resume the old server's {name} (for a trial, add --no-notifications)"
+                yield f"Resume the old server's {name} (for a test, add --trial)"
 
     def warnings(self) -> Iterator[str]:
         """Yield the doubts that do not prevent the restore."""
@@ -245,16 +278,11 @@ class RestorePlan:
         return rules
 
     def _backup_steps(self) -> Iterator[Step]:
-        installation, directory = self._installation, self.answers.backup_directory
-        account, repository, variables = installation.account, self.answers.repository, {}
-        if directory is not None:
-            text = f"Give the backups in {directory} to the user {account.pw_name}"
-            yield Step(text, partial(adopt_backups, directory, account))
-        if repository is not None:
-            place = repository.directory
-            if place and offsite.is_repository(str(place)) and not checks.may_access(account, "-w", place):
-                text = f"Give {place} to the user {account.pw_name}"
-                yield Step(text, partial(adopt, place, offsite.REPOSITORY_ENTRIES, account))
+        installation, account, variables = self._installation, self._installation.account, {}
+        yield from handover_steps(self.answers, account)
+        if self._options.trial:
+            record = installation.trial_record
+            yield Step(f"Note the old server's backups in {record}", partial(self._old_backups.save, record))
         # The credentials and the rules are also saved for backups that resume only later.
         if self._source.remote is not None:
             for change in offsite.changes(self._source.remote[0], True, installation.config_file, account):

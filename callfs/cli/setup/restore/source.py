@@ -314,7 +314,8 @@ class Source:
         :raises NoBackup: the metadata is damaged.
         """
         self._report.say(f"Verifying {self.generation}...")
-        if verify_backups(self.generation, time.time_ns() // 1000, self._report, keys=self.keyring):
+        now, is_read_only = time.time_ns() // 1000, self._options.trial or self._options.dry_run
+        if verify_backups(self.generation, now, self._report, keys=self.keyring, is_read_only=is_read_only):
             return
         older = "by its directory"
         if self.remote is not None:

@@ -140,6 +140,14 @@ class Target:
                 "see 'Restore a lost database' in the manual"
             )
 
+    def refuse_own_data(self) -> None:
+        """Refuse a trial on data that no restore has put here. The original may be using it."""
+        if self._earlier is None and self._has_identity():
+            raise CommandFailed(
+                f"{self.root} already has this server's data, so nothing was changed. A trial needs an empty data "
+                "directory"
+            )
+
     def give_up_bucket(self) -> None:
         """Note that the bucket's content goes to the disk, or refuse that for a store that stays as it is."""
         if self.is_restored and not (self._earlier and self._earlier.is_bucket_lost):
