@@ -106,11 +106,21 @@ def _read_existing(directory: Path, names: Iterable[str]) -> Iterator[tuple[str,
 
 
 def _read(path: Path) -> bytes:
-    """Read a file. Below a user's directory, root reads only that user's files, because it may be led anywhere."""
+    """
+    Read a file.
+
+    A link in a user's directory could lead root to any secret. There, root reads only that user's files, and files
+    that are not reached through a link.
+    """
     with path.open("rb") as file:
-        users = {each.lstat().st_uid for each in path.parents} - {0}
-        if os.geteuid() == 0 and users and os.fstat(file.fileno()).st_uid not in users:
-            raise CommandFailed(f"{path} does not belong to the owner of its directory; move it to /etc/callfs")
+        users, status = {each.lstat().st_uid for each in path.parents} - {0}, os.fstat(file.fileno())
+        if os.geteuid() == 0 and users and status.st_uid not in users:
+            is_linked = status.st_nlink > 1 or Path(f"/proc/self/fd/{file.fileno()}").readlink() != path.absolute()
+            if is_linked:
+                raise CommandFailed(
+                    f"{path} is reached through a link, and does not belong to the owner of its directory; replace "
+                    "the link with a copy, or name the file by its real path"
+                )
         return file.read()
 
 

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from callfs.cli.setup import recovery_file
 from callfs.cli.setup.checks import WrongAnswer
 from callfs.encryption.keys import Key
+from callfs.offline import saved_settings
 from callfs.offline.reporting import CommandFailed
 from callfs.offline.saved_settings import format_recovery_key, read_recovery_key, recovery_key_file
 from tests.cli.test_setup_restore_plan import site
@@ -61,3 +62,18 @@ def test_the_file_of_another_server_is_not_replaced(site, path):
     recovery_key_file(site.config_file).write_bytes(format_recovery_key(OTHER_KEY))
     with pytest.raises(WrongAnswer, match="not the recovery file of this server"):
         recovery_file.check_place(path, site.installation, None)
+
+
+@pytest.mark.root
+def test_root_follows_no_link_out_of_a_users_directory(tmp_path):
+    (directory := tmp_path / "etc").mkdir()
+    for path in (directory / "own", tmp_path / "secret", tmp_path / "other"):
+        path.write_text(path.name)
+    (directory / "symlink").symlink_to(tmp_path / "secret")
+    (directory / "hard").hardlink_to(tmp_path / "other")
+    (directory / "up").symlink_to(tmp_path)
+    os.chown(directory, 1, 1)
+    assert saved_settings._read(directory / "own") == b"own"
+    for name in ("symlink", "hard", "up/secret"):
+        with pytest.raises(CommandFailed, match="is reached through a link"):
+            saved_settings._read(directory / name)
