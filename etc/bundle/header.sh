@@ -41,7 +41,7 @@ if [ ! -d "$parent/$name" ] && [ "$(id -u)" != 0 ]; then
     [ -n "${XDG_DATA_HOME:-}${HOME:-}" ] || fail "set HOME or XDG_DATA_HOME to a directory for the program's files"
     parent=${XDG_DATA_HOME:-$HOME/.local/share}/callfs
 elif [ -e "$parent" ] && [ "$(stat -Lc '%u %A' "$parent" | cut -c 1-2,8,11)" != "0 --" ]; then
-    fail "other users can change $parent, so its programs cannot be trusted; let only root write to it"
+    fail "other users can change $parent, so its programs cannot be trusted; run 'chown root $parent; chmod go-w $parent'"
 fi
 [ -d "$parent/$name" ] || (unpack "$0")
 exec "$parent/$name/bin/callfs" "$@"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import shutil
 import stat
 import sys
@@ -25,6 +26,7 @@ _TREE_MARK = "callfs.cdx.json"
 _HIDDEN = tuple(map(Path, ("/home", "/root", "/run", "/tmp", "/var/tmp")))  # noqa: S108 # nosec B108
 """The units' sandbox hides these directories, or a reboot empties them."""
 _ADVICE = "Use the self-contained file, or create a virtual environment in /opt/callfs as root, with umask 022"
+_TREE_ADVICE = f"Make {TREES} an ordinary directory, delete this version from it, and run the file again"
 
 
 @dataclass(frozen=True)
@@ -65,17 +67,18 @@ def require_usable(program: Program) -> None:
     commands = program.commands if program.tree is None else program.tree / "bin"
     if program.tree is not None and program.tree.parent != TREES.resolve():
         raise CommandFailed(f"{program.tree} is not in {TREES}; run the self-contained file itself as root")
+    advice = _ADVICE if program.tree is None else _TREE_ADVICE
     if not re.fullmatch(r"[\w.+/-]+", str(commands), re.ASCII):
-        raise CommandFailed(f"a unit cannot name {commands}, because of its special characters. {_ADVICE}")
+        raise CommandFailed(f"a unit cannot name {commands}, because of its special characters. {advice}")
     for name in ("callfs", "twistd"):
         if not (commands / name).exists():
-            raise CommandFailed(f"{commands / name} is missing, so the service could not start. {_ADVICE}")
+            raise CommandFailed(f"{commands / name} is missing, so the service could not start. {advice}")
     code = {Path(sysconfig.get_path("purelib")), Path(callfs.__file__).parent}
     others = {commands / "callfs", commands / "twistd", Path(sys.executable), Path(sysconfig.get_path("stdlib"))}
     for place in sorted(code | others):
         for path in dict.fromkeys((place.absolute(), place.resolve())):
             if hidden := next(filter(path.is_relative_to, _HIDDEN), None):
-                raise CommandFailed(f"the service cannot use {path}, because it is in {hidden}. {_ADVICE}")
+                raise CommandFailed(f"the service cannot use {path}, because it is in {hidden}. {advice}")
             for each in (path, *path.parents):
                 _require_protected(each)
     for directory in code:
@@ -89,11 +92,20 @@ def _require_protected(path: Path) -> None:
         return
     writers = stat.S_IWOTH | (stat.S_IWGRP if status.st_gid else 0)
     if status.st_uid != 0 or status.st_mode & writers:
-        raise CommandFailed(f"users other than root can change {path}, which the service would run. {_ADVICE}")
+        command = "chmod go-w" if status.st_uid == 0 else "chown root:"
+        raise CommandFailed(
+            f"users other than root can change {path}, which the service would run. {_repair(command, path)}"
+        )
     needed = stat.S_IXOTH if stat.S_ISDIR(status.st_mode) else stat.S_IROTH
     # Python does without its cache, which has the umask of whoever imported a module first.
     if not status.st_mode & needed and "__pycache__" not in path.parts:
-        raise CommandFailed(f"the service's user cannot read {path}. {_ADVICE}")
+        raise CommandFailed(f"the service's user cannot read {path}. {_repair('chmod o+rX', path)}")
+
+
+def _repair(command: str, path: Path) -> str:
+    """Return the advice for one path. A whole virtual environment may have the same fault."""
+    other = "" if running().tree is not None else f". If more files are affected: {_ADVICE}"
+    return f"Run '{command} {shlex.quote(str(path))}'{other}"
 
 
 def unused_trees(kept: set[Path]) -> Iterator[Path]:
