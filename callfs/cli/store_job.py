@@ -32,6 +32,7 @@ from callfs.metadata.raft.state_files import current_state
 from callfs.offline.generation import NoBackup
 from callfs.offline.reporting import CommandFailed as CommandFailed
 from callfs.offline.reporting import Environment, Reporter
+from callfs.offline.saved_metadata import refuse_during_upgrade
 from callfs.offline.store_files import is_member as is_member
 from callfs.offline.store_files import read_snapshot_meta
 from callfs.runtime.disk_check import require_disk
@@ -114,6 +115,9 @@ async def _run_job(command: str, reactor: Any, config: Config, job: Job, read_on
         pool.start()
         for path in () if read_only else config.data_paths():
             require_disk(path)
+        # A backup would record a state that the store may yet lose, in a format that the old version cannot read.
+        if not read_only or command == "backup":
+            refuse_during_upgrade(config)
         if config.raft_metadata and read_only:
             click.echo(describe_local_copy(config.raft.data_dir, config.raft_node_id), err=True)
         await job(store, reactor, pool)

@@ -117,10 +117,14 @@ class ProcessModel:
 
     def start_workers(self, _node: ServedNode, _config: Config) -> Deferred[None]:
         """
-        Start the workers once the node is ready.
+        Start the workers once the store is open. They get no requests until :meth:`serve` is called.
 
         :raises callfs.errors.StartupError: the workers cannot start.
         """
+        return succeed(None)
+
+    def serve(self) -> Deferred[None]:
+        """Pass requests to the workers from now on. Raises the errors of :meth:`start_workers`."""
         return succeed(None)
 
     def reload(self, _config: Config) -> Deferred[None]:

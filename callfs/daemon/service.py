@@ -17,6 +17,7 @@ from twisted.internet.error import CannotListenError
 from twisted.internet.interfaces import IListeningPort
 from twisted.internet.protocol import Factory
 from twisted.internet.task import deferLater
+from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 
 from callfs import __version__
@@ -61,6 +62,7 @@ from callfs.jobs.notifications.without_daemon import report_once
 from callfs.metadata.features import COMMAND_VERSION
 from callfs.metadata.sqlite.store import SqliteStore
 from callfs.metadata.storage.topology import NodeReport
+from callfs.offline.saved_metadata import end_upgrade, refuse_while_restoring
 from callfs.runtime.clock import system_clock
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failpoints import Failpoint, no_failpoint
@@ -189,6 +191,7 @@ class NodeService(Service):
         if self._node.disk is not None:
             refuse_reserved_names(self._node.disk.root.path)
             self._node.disk.root.lock()
+        refuse_while_restoring(config)
         node.encryption.load_at_startup()
         node.certificates.load_acme(is_worker=False, on_retry=lambda: apply_site_settings(node, self._config))
         apply_site_settings(node, config)
@@ -225,15 +228,29 @@ class NodeService(Service):
         await self._retry_until_available(self._node.clock_watch.check)
         await self._retry_until_available(lambda: check_root_user(config.auth, node.filesystem.users))
         await node.epoch_start.record()
-        await self._remove_staged_blobs()
-        await self._node.filesystem.uploads.start()
-        await self._node.filesystem.accounts.forget_configured()
         await self._retry_until_available(lambda: create_buckets(config, node.filesystem))
+        await node.processes.start_workers(node, self._config)
+        if self._is_stopping:
+            raise _Interrupted
+        await self._become_ready()
+
+    async def _become_ready(self) -> None:
+        """
+        Start the jobs, and serve requests.
+
+        A failed upgrade is undone by restoring only the metadata. No earlier step of the startup may therefore
+        delete or move content, start a job or acknowledge a request. A step that can fail belongs there.
+        """
+        node = self._node
+        await deferToThreadPool(self._reactor, node.pools.queries, end_upgrade, self._config)
+        await self._remove_staged_blobs()
+        await node.filesystem.uploads.start()
+        await node.filesystem.accounts.forget_configured()
         if node.maintenance_lease is not None:
             await node.maintenance_lease.poll()  # the first runs of the jobs depend on it
         self._node.jobs.startService()
         if not self._is_stopping:
-            await self._node.processes.start_workers(self._node, self._config)
+            await self._node.processes.serve()
             self._node.site.ready = True
             node.notifier.waiting_for = None
             self._start_renewal()

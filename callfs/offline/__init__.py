@@ -13,6 +13,7 @@ Backup, restore, export and salvage. They read metadata and content directly, an
 - ``durability``: flushes a tree of new files to disk
 - ``store_files``: the local files of a SQLite or Raft store
 - ``new_store``: fills an empty metadata store
+- ``saved_metadata``: the copy of an SQLite store with which an upgrade can be undone
 - ``saved_secrets``: the secrets that a backup carries
 - ``reporting``: how an operation reports its results
 - ``backup``, ``restore``, ``salvage``: the operations

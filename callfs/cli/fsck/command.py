@@ -43,6 +43,7 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.offline.blob_tree import BlobTree
 from callfs.offline.generation import BLOBS
 from callfs.offline.keys import confirm_directory, confirm_store
+from callfs.offline.saved_metadata import refuse_during_upgrade
 from callfs.offline.store_files import has_not_joined
 from callfs.runtime.disk_check import require_disk
 from callfs.runtime.file_owner import preserve_ownership
@@ -378,6 +379,8 @@ async def _run(reactor: Any, config: Config, options: Options, keys: Keyring) ->
         pool.start()
         for path in config.data_paths() if options.modifies else ():
             require_disk(path)
+        if options.modifies:
+            refuse_during_upgrade(config)
         if options.modifies and storage.disk is not None:
             storage.disk.root.lock()
         if options.adopt_root and storage.disk is not None and has_not_joined(config):

@@ -94,6 +94,7 @@ class WorkerPool(MainProcessModel):
         self._distribution = ConnectionBalancer(reactor)
         self._port: DelegatedPort | None = None
         self._workers: list[_Worker] = []
+        self._has_workers = False
         self._stopping = False
         self._all_exited = Signal()
         self._node: ServedNode
@@ -126,15 +127,26 @@ class WorkerPool(MainProcessModel):
         if node.bucket is not None:
             node.bucket.bucket.staged_elsewhere = self._staged
             publish_bucket_events(node.bucket, self._broadcast_bucket_event)
-        workers = [self._start_worker() for _ in range(self._size)]
-        if self._port is not None:
-            workers.append(self._start_worker(self._port))
+        await self._await_workers([self._start_worker() for _ in range(self._size)])
+
+    @returns_deferred
+    async def serve(self) -> None:
+        """See :class:`ProcessModel`."""
+        if self._has_workers and self._port is not None:  # this worker serves as soon as it has started
+            await self._await_workers([self._start_worker(self._port)])
+        if self._has_workers:
+            self._node.site.handoff = partial(HandoffConnection, self._distribution.hand_over)
+        elif self._port is not None:
+            self._port.serve_locally()
+
+    async def _await_workers(self, workers: list[Deferred[None]]) -> None:
         try:
             await gatherResults(workers, consumeErrors=True)
         except FirstError as error:
+            self._has_workers = False
             self._fall_back_to_single_process(error.subFailure.value)
-            return
-        node.site.handoff = partial(HandoffConnection, self._distribution.hand_over)
+        else:
+            self._has_workers = True
 
     def _fall_back_to_single_process(self, error: BaseException | None) -> None:
         """Fall back to serving everything in this process, unless workers were configured explicitly."""
@@ -143,8 +155,6 @@ class WorkerPool(MainProcessModel):
             raise StartupError(f"the worker processes can't start: {reason}") from error
         self._stopping = True
         self._fork_server.kill()
-        if self._port is not None:
-            self._port.serve_locally()
         _log.warn(
             "the worker processes can't start, so a single process serves everything: {reason}",
             event="workers_unavailable",
@@ -220,7 +230,7 @@ class WorkerPool(MainProcessModel):
             )
             if self._node.disk is not None:
                 schedule_cleanup(self._node.disk.raw_backend, self._reactor, system_clock())
-            if self._node.site.handoff is not None:
+            if self._has_workers:
                 delay_seconds = 0.0 if worker.pid else _REPLACEMENT_DELAY_SECONDS
                 self._reactor.callLater(delay_seconds, self._replace, worker.port)
         elif not self._workers:
