@@ -67,23 +67,30 @@ def unreadable_files(directory: Path, owner: tuple[int, int]) -> list[Path]:
 
     The whole process has that user's rights meanwhile, so no other thread may work with files.
     """
-    found, group, groups = [], os.getegid(), os.getgroups()
-    own_groups = [owner[1]]
-    with suppress(KeyError):
-        own_groups = os.getgrouplist(pwd.getpwuid(owner[0]).pw_name, owner[1])
+    found = []
     for parent, directories, names, descriptor in os.fwalk(directory):
-        try:
-            os.setgroups(own_groups)
-            os.setegid(owner[1])
-            os.seteuid(owner[0])
+        with acting_as(*owner):
             for name in (*directories, *names):
                 if not os.access(name, os.R_OK, dir_fd=descriptor, effective_ids=True):
                     found.append(Path(parent, name))
-        finally:
-            os.seteuid(0)
-            os.setegid(group)
-            os.setgroups(groups)
     return found
+
+
+@contextmanager
+def acting_as(user_id: int, group_id: int) -> Iterator[None]:
+    """Give the whole process a user's rights for the ``with`` block. Only root can call this."""
+    group, groups, own_groups = os.getegid(), os.getgroups(), [group_id]
+    with suppress(KeyError):
+        own_groups = os.getgrouplist(pwd.getpwuid(user_id).pw_name, group_id)
+    try:
+        os.setgroups(own_groups)
+        os.setegid(group_id)
+        os.seteuid(user_id)
+        yield
+    finally:
+        os.seteuid(0)
+        os.setegid(group)
+        os.setgroups(groups)
 
 
 @contextmanager

@@ -22,6 +22,7 @@ def synced(calls):
 )
 def test_a_change_is_synced_after_its_record(tmp_path, monkeypatch, entry, expected):
     monkeypatch.setattr(journal, "_FILE", tmp_path / "journal")
+    monkeypatch.setattr(journal, "_UPGRADE_FILE", tmp_path / "upgrade")
     (tmp_path / "etc").mkdir()
     (path := tmp_path / "etc/unit").write_text("old")
     with DiskCalls(tmp_path) as calls:

@@ -166,7 +166,7 @@ def test_backup(server):
 
 
 def test_upgrade_and_rollback(machine):
-    """The files of a released version survive the upgrade, and the downgrade restores the earlier metadata."""
+    """The files of a released version survive the upgrade, and a downgrade can return to the earlier export."""
     unpack(RELEASED / "sqlite.tar.xz", machine.path("/var/lib/callfs"))
     machine.configure({"instance_discovery": {"instance_id": "node-1"}})
     machine.configure({"backend": {"localfs_root_path": "/var/lib/callfs/root"}})
@@ -186,7 +186,8 @@ def test_upgrade_and_rollback(machine):
     upgraded = sizes()
     assert len(upgraded) > 5
     machine.client().stored("/later")
-    machine.run(block("upgrade", section="Downgrade"))
+    machine.run(block("upgrade", "mkdir", section="Downgrade"))
+    machine.run(block("upgrade", "metadata import").replace("latest.jsonl", "before.jsonl"))
     assert sizes() == upgraded
     largest = max(upgraded, key=upgraded.get)
     assert len(machine.client().content(largest)) == upgraded[largest]

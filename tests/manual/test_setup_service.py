@@ -47,8 +47,12 @@ def test_refusals_change_nothing(bare):
     fail(bare, f"{callfs} setup", 2, "specify --yes")
     fail(bare, f"{install} --no-sftp", 2, "omit --no-sftp")
     for change, undo, message in (
-        ("chmod o+w /opt", "chmod o-w /opt", "users other than root can change /opt,"),
-        (f"chown nobody {module}", f"chown root {module}", f"can change {module}"),
+        (
+            "chmod o+w /opt",
+            "chmod go-w /opt",
+            "can change /opt, which the service would run. Run 'chmod go-w /opt'",
+        ),
+        (f"chown nobody {module}", f"chown root: {module}", f"Run 'chown root: {module}'"),
         (f"chown :users {module}; chmod g+w {module}", f"chmod g-w {module}", f"can change {module}"),
         (f"chmod o-r {module}", f"chmod o+r {module}", f"cannot read {module}"),
         (f"echo '[Service]' > {UNIT}", f"rm {UNIT}", f"edited by hand: {UNIT}"),
@@ -76,9 +80,20 @@ def test_replacing_the_package(machine):
     assert not machine.path("/var/lib/dpkg/info/callfs.postrm").exists()
 
 
+def test_a_program_returns_without_the_metadata_elsewhere(bare):
+    bare.run(f"{create_venv(bare, '/opt/venv')} setup --install-only --yes; systemctl start callfs")
+    upgrade = f"{create_tree(bare, '1-a')} setup --install-only"
+    fail(bare, upgrade, 2, "save the metadata with 'callfs metadata export FILE'")
+    fail(bare, f"{on_first(bare, 'restart', 'exit 1')} {upgrade} --yes", 1, "installation is running again")
+    assert "ExecStart=/opt/venv/" in bare.read(UNIT)
+
+
 def test_from_one_command_to_removal(bare):
     first, second, third = (create_tree(bare, name) for name in ("1-a", "2-b", "3-c"))
     bare.run("mv /opt/callfs/[23]-* /opt; ln -s /dev/null /etc/systemd/system/callfs.socket")
+    bare.run("chown :users /opt; chmod g+w /opt")
+    fail(bare, f"{first} setup --yes", 1, "which the service would run. Run 'chmod go-w /opt'\n")
+    bare.run("chmod go-w /opt")
     bare.run(f"(umask 077; {SELF_SIGNED.replace('callfs', first, 1)} --backup-dir /srv/backups)")
     bare.run("hash -r; echo content > file; callfs put file /file; callfs backup --verify /srv/backups")
     modes = bare.run(f"stat -c '%a %U %G' {CONFIG} /etc/callfs /var/lib/callfs{{,-sync}} {UNIT}").splitlines()
@@ -94,14 +109,13 @@ def test_from_one_command_to_removal(bare):
 
     bare.run("mv /opt/2-b /opt/callfs")
     assert bare.attempt(f"{on_first(bare, 'daemon-reload', KILL)} {second} setup --yes")
-    broken = on_first(bare, "restart", "exit 1")
+    broken = on_first(bare, "start", "exit 1")
     fail(bare, f"{broken} {second} setup --yes", 1, "The previous installation is running again")
     assert (running_tree(bare), bare.run("readlink /opt/callfs/current")) == ("1-a", "1-a\n")
     assert "(1-a, " in bare.read(UNIT)
 
     assert bare.attempt(f"{on_first(bare, 'daemon-reload', KILL)} {second} setup --yes")
-    assert running_tree(bare) == "1-a"
-    assert "Restart the service" in bare.run(f"{second} setup --install-only --yes")
+    assert "Start the service" in bare.run(f"{second} setup --install-only --yes")
     fail(bare, f"{first} setup --yes", 1, "the newer 2-b is installed")
     assert running_tree(bare) == "2-b"
 

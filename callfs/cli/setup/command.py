@@ -160,8 +160,9 @@ def setup(**given: Any) -> None:
     them. If / has no retention period, it gets one of a week.
 
     The self-contained file and a virtual environment first install the users, the directories, the systemd units
-    and /usr/local/bin/callfs. A newer version upgrades them and restarts the service; if that fails, the previous
-    file runs again. The units of the Debian package and hand-made units are never changed.
+    and /usr/local/bin/callfs. A newer version upgrades them and restarts the service. If a self-contained file
+    fails before its node is ready, the previous file returns, and so does the metadata of an SQLite store without
+    Raft. The units of the Debian package and hand-made units are never changed.
 
     Run it again to change an answer. Keys, data and other settings are kept, and encryption is never disabled. If
     the service does not start or the CA refuses, the previous configuration is restored.
@@ -184,7 +185,8 @@ def setup(**given: Any) -> None:
     webhooks, orders no certificate, and contacts no other node. It needs SQLite. With --trial, the options
     --no-backup, --no-offsite and --no-notifications apply after the promotion.
 
-    Exit status: 0 on success, 1 on failure, 2 on a wrong or missing answer or key, or a configuration error.
+    Exit status: 0 on success, 1 on failure or if an upgrade was undone, 2 on a wrong or missing answer or key, or
+    a configuration error.
     """
     interruption = signal.SIGINT.value
 
@@ -221,7 +223,7 @@ def _set_up(options: Options) -> None:
         fcntl.flock(os.open(_LOCK, os.O_RDONLY | os.O_CREAT, 0o600), fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         raise CommandFailed("another 'callfs setup' is running; wait for it to finish") from None
-    service = ServicePlan(is_required=options.install_only)
+    service = ServicePlan(options)
     if service.steps or options.install_only:
         _install(service, options)
     if options.install_only or (service.steps and options.dry_run):

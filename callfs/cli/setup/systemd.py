@@ -50,6 +50,7 @@ class Unit:
     """
 
     is_running: bool
+    has_failed: bool = False
     is_enabled: bool
     pid: int
     user: str
@@ -79,6 +80,7 @@ def read_unit(name: str) -> Unit:
     option = re.search(r" (?:-c|--config)[ =](\S+)", found.get("ExecStart", ""))
     return Unit(
         is_running=found.get("ActiveState") in ("active", "activating", "reloading"),
+        has_failed=found.get("ActiveState") == "failed",
         is_enabled=found.get("UnitFileState") == "enabled",
         pid=int(found.get("MainPID") or 0),
         user=found.get("User") or "root",
@@ -146,9 +148,10 @@ def systemctl(*arguments: str, timeout_seconds: float = _TIMEOUT_SECONDS) -> str
 
 def recent_log(name: str, since: float) -> list[str]:
     """Return the last lines that a unit has logged since a Unix time, if the journal is available."""
-    command = ["journalctl", "--quiet", "--output=cat", "--lines=10", f"--since=@{int(since)}", f"--unit={name}"]
+    # Together with --since, the option --lines selects the first lines in systemd 252.
+    command = ["journalctl", "--quiet", "--output=cat", f"--since=@{int(since)}", f"--unit={name}"]
     with suppress(OSError, subprocess.TimeoutExpired):
-        return _run(command, _TIMEOUT_SECONDS).stdout.splitlines()
+        return _run(command, _TIMEOUT_SECONDS).stdout.splitlines()[-10:]
     return []
 
 

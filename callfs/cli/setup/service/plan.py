@@ -3,6 +3,7 @@ Lists the changes that make the service run this program, and applies them.
 
 Each file and link is replaced atomically, and a second run skips the steps that are done. A running service is
 restarted. If that fails, it returns to the previous units and links. A stopped service is not started.
+The ``upgrade`` module also returns to the previous metadata, where that is possible.
 """
 
 from __future__ import annotations
@@ -13,13 +14,17 @@ import time
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
+from typing import NoReturn
 
 from callfs.cli.setup import systemd
+from callfs.cli.setup.options import Options
 from callfs.cli.setup.service import journal, program, system_files, unit_files
 from callfs.cli.setup.service.journal import Entry, Journal
 from callfs.cli.setup.service.program import CURRENT, PREVIOUS
+from callfs.cli.setup.service.upgrade import RolledBack, Upgrade, find_store, rollback_failure, start_failure
 from callfs.cli.setup.step import Step
 from callfs.cli.setup.systemd import BACKUP, SERVICE, TIMER, StillRunning, systemctl
+from callfs.config.files import SYSTEM_FILE
 from callfs.offline.reporting import CommandFailed
 
 COMMAND = Path("/usr/local/bin/callfs")
@@ -32,19 +37,34 @@ class ServicePlan:
     """
     The changes for the running program. Creating it changes nothing.
 
-    :param is_required: whether to refuse units that the setup does not manage, instead of leaving them alone. A
-        self-contained file always refuses them, because the service would keep running another program.
+    It leaves units alone that the setup does not manage. With ``--install-only`` it refuses them, and so does a
+    self-contained file, because the service would keep running another program.
+
     :ivar steps: the changes, in order.
     :raises CommandFailed: the service cannot run this program.
     """
 
-    def __init__(self, is_required: bool) -> None:
+    def __init__(self, options: Options) -> None:
         self._program = program.running()
-        self._journal = Journal(self._program.name)
+        is_tree = self._program.tree is not None and unit_files.names_commands(self._program.commands)
+        self._journal = Journal(self._program.name, continues_upgrade=is_tree)
+        self._upgrade: Upgrade | None = None
+        self._replaces_program = False
         self.steps: list[Step] = []
         if (reason := unit_files.foreign_units()) is not None:
-            if is_required or self._program.tree is not None:
+            if options.install_only or self._program.tree is not None:
                 raise CommandFailed(f"cannot install this program, because {reason}")
+            return
+        was_upgrading = self._journal.store is not None
+        if is_tree:
+            self._upgrade = self._find_upgrade(options)
+        if was_upgrading and self._upgrade is None:  # that upgrade can no longer be undone
+            self._journal = Journal(self._program.name)
+        if self._upgrade is not None and self._upgrade.is_rolling_back:
+            failure = CommandFailed("an earlier upgrade has failed")
+            self.steps = [
+                Step("Finish the return to the previous version", partial(self._upgrade.roll_back, failure))
+            ]
             return
         installed = unit_files.installed_name()
         if installed is not None and program.is_older(self._program.name, installed):
@@ -53,21 +73,34 @@ class ServicePlan:
                 "instead. For a downgrade, first remove the installation as the manual describes"
             )
         self._is_new = installed is None or self._journal.has_created(unit_files.DIRECTORY / SERVICE)
+        self._replaces_program = installed != self._program.name and SYSTEM_FILE.exists()
         switch = list(self._switch_steps())
         if switch or self._journal.is_unfinished:
             program.require_usable(self._program)
-            if installed is not None and systemd.read_unit(SERVICE).is_running:
+            if self._upgrade is not None:
+                switch = list(self._upgrade_steps(self._upgrade, switch))
+            elif installed is not None and systemd.read_unit(SERVICE).is_running:
                 switch.append(Step("Restart the service, and interrupt a running backup", self._restart))
             else:
                 switch.append(Step("Enable the service" if self._is_new else "Reload the units", self._load))
+        elif was_upgrading:
+            switch.append(Step("Finish the upgrade", self._load))
         self.steps = [*self._takeover_steps(), *system_files.steps(), *switch]
         if switch:
             self.steps += self._cleanup_steps()
 
     def warnings(self) -> Iterator[str]:
         """Yield the consequences that cannot be undone."""
-        if self._replaced_tree is not None:
-            yield "an older version may not open the store afterward; make a backup first, as the manual says"
+        if self._upgrade is None and self._replaces_program:
+            yield (
+                "the setup cannot save the metadata of this installation, and an older version may not open it "
+                "afterward. To be able to return, first make a backup, and save the metadata with 'callfs "
+                "metadata export FILE'"
+            )
+        elif self._upgrade is not None and self._replaced_tree is not None:
+            yield "once the node is ready, an older version may not open the store; make a backup first"
+        if self._upgrade is not None and not self._upgrade.starts:
+            yield "the service stays stopped; if its start fails, 'callfs setup' returns to the previous version"
 
     def apply(self) -> None:
         """
@@ -78,9 +111,41 @@ class ServicePlan:
         try:
             for step in self.steps:
                 step.run()
+        except RolledBack:
+            raise
         except BaseException as error:
+            if self._upgrade is not None:
+                self._upgrade.abort(error)
             error.add_note("The installation is not complete. Run the same command again to finish it.")
             raise
+
+    def _find_upgrade(self, options: Options) -> Upgrade | None:
+        """Return the upgrade that saves the metadata, if one is unfinished or can begin."""
+        # A restore must not start the service on the store that it is about to replace.
+        is_restore = options.restore is not None
+        create = partial(
+            Upgrade, self._program.name, self._journal, starts=not (options.install_only or is_restore)
+        )
+        if self._journal.store is not None:
+            earlier = create(self._journal.store)
+            if earlier.is_pending or earlier.is_rolling_back:
+                return earlier
+            if self._replaced_tree is None:
+                return None if earlier.has_been_ready else earlier
+        if self._replaced_tree is not None and not is_restore and (store := find_store()) is not None:
+            return create(store)
+        return None
+
+    def _upgrade_steps(self, upgrade: Upgrade, switch: list[Step]) -> Iterator[Step]:
+        if self._replaced_tree is not None:
+            text = "Stop the service, and interrupt a running backup"
+            if not upgrade.is_pending:
+                upgrade.require_space()
+                text += f"; save the metadata in {upgrade.directory}"
+            yield Step(text, upgrade.prepare)
+        yield from switch
+        text = "Start the service; if it fails before it is ready, return to the previous version"
+        yield Step(text if upgrade.starts else "Reload the units", upgrade.start)
 
     @property
     def _replaced_tree(self) -> Path | None:
@@ -111,7 +176,10 @@ class ServicePlan:
 
     def _cleanup_steps(self) -> Iterator[Step]:
         if self._program.tree is not None:
-            for tree in program.unused_trees({self._program.tree, self._replaced_tree or PREVIOUS.resolve()}):
+            kept = {self._program.tree, self._replaced_tree or PREVIOUS.resolve()}
+            if self._upgrade is not None and self._upgrade.is_pending:
+                kept.add((CURRENT.parent / (self._journal.original(CURRENT).target or "")).resolve())
+            for tree in program.unused_trees(kept):
                 yield Step(f"Delete the unused version in {tree}", partial(program.delete_tree, tree))
 
     def _switch_tree(self, tree: Path, old: Path | None) -> None:
@@ -152,24 +220,23 @@ class ServicePlan:
             self._journal.keep_changes()  # it may be migrating the store
             raise CommandFailed("the service is still starting; 'systemctl status callfs' says why") from None
         except CommandFailed:
-            failure = CommandFailed(f"the service did not start with CallFS {self._program.name}")
-            for line in systemd.recent_log(SERVICE, started_at):
-                failure.add_note(f"  {line}")
-            if self._journal.can_undo:
-                failure.add_note(self._roll_back())
-            raise failure from None
+            self._roll_back(start_failure(self._program.name, started_at))
         self._load()
 
-    def _roll_back(self) -> str:
-        """Restore the previous units and links, and return a sentence on the result."""
+    def _roll_back(self, failure: CommandFailed) -> NoReturn:
+        """Restore the previous units and links, and raise the failure with the result."""
+        if not self._journal.can_undo:
+            raise failure from None
         try:
             self._journal.undo()
             systemctl("daemon-reload")
             systemctl("restart", SERVICE)
         except (CommandFailed, OSError) as error:
-            return f"The return to the previous installation failed too: {error}. See 'journalctl -u callfs'."
+            failure.add_note(rollback_failure(error))
+            failure.add_note("If the previous version refuses the metadata, see the manual on downgrades.")
+            raise failure from None
         self._journal.finish()
-        return "The previous installation is running again."
+        raise RolledBack.after(failure) from None
 
 
 def _run(command: list[str]) -> None:

@@ -61,6 +61,12 @@ def installed_name() -> str | None:
     return heading["name"].decode() if heading else None
 
 
+def names_commands(directory: Path) -> bool:
+    """Return whether the service's unit starts the program in a directory of commands."""
+    path = DIRECTORY / systemd.SERVICE
+    return path.exists() and f"\nExecStart={directory}/" in path.read_text(errors="replace")
+
+
 def _paths() -> list[Path]:
     paths = (DIRECTORY / each.name for each in sorted(_SOURCES.iterdir()))
     return [each for each in paths if each.resolve() != Path(os.devnull)]
