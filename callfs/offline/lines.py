@@ -283,7 +283,7 @@ def _is_inherited(backup: About, by: About) -> bool:
 
 
 def _is_other_branch(head: About, own: About) -> bool:
-    """Return whether the head of another line is neither an ancestor of a backup, nor the owner's in another form."""
+    """Return whether a head is on another branch than a backup. Across series, it must have diverged."""
     is_comparable = is_diverged(head) or head.instance_id == own.instance_id
     return is_comparable and not is_same_line(head, own) and not _is_inherited(head, own)
 

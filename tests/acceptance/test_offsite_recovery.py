@@ -113,12 +113,12 @@ def test_a_takeover_and_its_reversal(site, new_node):
     before, result = ids(site), site.back_up("--keep=1")
     assert (result["exit_status"], Path(result["path"]).is_dir()) == (1, True)
     assert "another installation" in run("backup", site, site.node, "--prune", "--keep=1", status=1)
-    assert (ids(site), site.finding()["code"]) == (before, "offsite_taken_over")
+    assert (ids(site), site.finding()["code"]) == ([before[0], result["snapshot"], before[1]], "offsite_taken_over")
 
     advice = site.finding()["next_step"].partition("run callfs ")[2].partition(";")[0]
     assert callfs(*shlex.split(advice)).returncode == 0
-    assert (ids(site)[:-1], site.finding()["alarm"]) == (before, None)
-    assert site.back_up("--keep=1")["removed_snapshots"] == 3
+    assert (len(ids(site)), site.finding()["alarm"]) == (4, None)
+    assert (site.back_up("--keep=1")["removed_snapshots"], ids(site)[0]) == (3, before[1])
     assert "another installation" in run("backup", site, new, status=1)
 
 

@@ -1,5 +1,6 @@
 """
 One store's life on the manual alone: it moves, grows, tiers to a bucket, changes the provider and leaves S3.
+Meanwhile, a restored copy is forgotten, and the old machine is switched on again. Both keep sending their backups.
 
 After each step, the scheduled backup runs. The status must then be calm, and a spare machine without a bucket must
 get every file and version back from the off-site repository.
@@ -70,7 +71,9 @@ class Life:
         self.server.run(BACK_UP)
         self.server.wait_for("callfs status", within_seconds=90)
         assert "No action is needed." in self.server.output
+        self.check_restore()
 
+    def check_restore(self):
         spare = self.new_machine(next(self.spare_addresses)).install()
         self.hand_stick_to(spare)
         if self.is_encrypted:
@@ -78,8 +81,10 @@ class Life:
             spare.configure({"encryption": {"key_file": "/etc/callfs/keys"}})
         spare.run("echo 10.0.0.3 offsite.example.org >> /etc/hosts; mkdir /fetched")
         spare.run("callfs restore --no-secrets --offsite /mnt/usb/offsite.env /fetched; systemctl start callfs")
+        output = spare.output
         self.share.check(spare.client(self.share.key))
         spare.run("systemctl stop callfs")
+        return output
 
     def set_up(self):
         server = self.server = self.new_server("10.0.0.1", 741)
@@ -95,16 +100,28 @@ class Life:
         )
         self.share = Share(https_client(server, server.key))
 
-    def move(self):
-        self.retired, new = self.server, self.new_server("10.0.0.2", 742)
-        self.retired.run(block("offsite", "disable --now callfs"))
-        self.hand_stick_to(new)
+    def restored(self, address, user_id):
+        self.hand_stick_to(new := self.new_server(address, user_id))
         keys = f"--saved-copy {KEY_FILE}" if self.is_encrypted else ""
         new.run(f"{block('recovery', '--offsite-credentials').strip()} --yes {keys}")
-        self.server = new
+        return new
+
+    def move(self):
+        self.forgotten = self.restored("10.0.0.6", 743)  # a trial whose owner has not used --trial
+        self.share.add_files(self.member)
+        self.retired = self.server
+        self.retired.run(block("offsite", "disable --now callfs"))
+        self.let_back_up(self.forgotten)
+        self.server = self.restored("10.0.0.2", 742)
+
+    def let_back_up(self, *copies):
+        for each in copies:
+            assert each.attempt(BACK_UP), "a stale copy has continued the backups"
+            each.wait_for("(callfs status || true) | grep 'if this is the server to keep'", within_seconds=90)
 
     def grow(self):
-        assert self.retired.attempt(BACK_UP), "the retired machine has sent its frozen store"
+        self.retired.run("systemctl start callfs")
+        self.let_back_up(self.retired)
         self.nodes = [self.server, *grow(self.server, self.new_machine("10.0.0.4"), self.new_machine("10.0.0.5"))]
 
     def restart_in_turn(self):
@@ -164,3 +181,6 @@ def test_a_store_changes_its_shape(request, new_machine, is_encrypted, rounds):
     for step in (life.set_up, life.move, life.grow, life.tier, life.change_the_provider, life.recall):
         step()
         life.work_and_check()
+    life.retired.run("echo stale | callfs put - /from-the-old-machine")
+    life.let_back_up(life.forgotten, life.retired)
+    assert life.check_restore().count("To restore that one instead") == 2

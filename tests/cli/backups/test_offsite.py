@@ -104,8 +104,8 @@ def snapshots(*backups):
 def test_the_tags_of_format_6_keep_their_meaning():
     tags = ["callfs", "store=own", "node=node%3D1@2", "sequence=7", "at=5", "term=2", "installation=c3"]
     (found,) = parse_snapshots(json.dumps([{"id": "id", "tags": [*tags, "replaces=a1.b2", "gap"]}]))
-    about = About(instance_id="node=1", store_id="own", at=5, sequence=7)
-    assert found == Snapshot("id", about, has_gap=True, claim=Claim(2, "c3", frozenset({"a1", "b2"})))
+    about = About(instance_id="node=1", store_id="own", at=5, sequence=7, claim=Claim(2, "c3"))
+    assert (found, found.claim.replaces) == (Snapshot("id", about, has_gap=True), {"a1", "b2"})
 
 
 def test_only_the_own_series_expires():
