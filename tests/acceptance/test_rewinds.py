@@ -76,7 +76,12 @@ def fail_over(standby):
 
 @pytest.mark.postgres
 @follows_advice("callfs.jobs.rewinds.alarm", "callfs fsck --adopt-unclaimed")
-def test_a_lagging_standby_costs_neither_version_of_a_file(start_daemon, primary):
+def test_a_lagging_standby_costs_neither_version_of_a_file(start_daemon, primary, tmp_path):
+    def back_up():
+        done = callfs("backup", "-c", str(node.config_path), "--keep=1", "--json", str(tmp_path / "backups"))
+        assert done.returncode == 0, done.stdout
+        return json.loads(done.stdout)["path"]
+
     with standby_of(primary) as standby:
         node = start_daemon(on_postgres(standby.failover_dsn()), launcher=WATCHFUL)
         alice = node.client()
@@ -86,10 +91,13 @@ def test_a_lagging_standby_costs_neither_version_of_a_file(start_daemon, primary
         alice.stored("/added", b"added")
         alice.delete(alice.stored("/deleted", b"deleted"))
         eventually(lambda: not node.blobs_of(b"deleted"), what="a run of the janitor")
+        earlier = back_up()
         fail_over(standby)
         wait_for_alarm(node)
         assert alice.content("/report") == b"old version"
         alice.stored("/later")
+        _, newest = back_up(), back_up()
+        assert set(map(str, tmp_path.glob("backups/2*"))) == {earlier, newest}
         assert node.terminate() == 0
         added, report = adopt(node)
         assert is_quiet(node.start())

@@ -107,7 +107,7 @@ def test_a_forgotten_restore(copies):
     advice = finding(original)["next_step"].partition("run callfs ")[2].partition(";")[0]
     assert callfs(*shlex.split(advice)).returncode == 0
     eventually(lambda: finding(original) is None)
-    assert "another installation" in copies.back_up(put(trial, "test"), status=1)["errors"][0]
+    assert "another installation" in copies.back_up(put(trial, "test"), status=1)["errors"][0]["message"]
     assert copies.restore_files()[0] == {"monday", "tuesday"}
 
 
@@ -117,7 +117,7 @@ def test_a_clone_has_its_own_line(copies):
     newest = copies.back_up(put(original, "original"))["path"]
     for _ in range(2):
         result = copies.back_up(clone, status=1)
-    assert ("second copy" in result["errors"][0], copies.paths) == (True, {newest, result["path"]})
+    assert ("second copy" in result["errors"][0]["message"], copies.paths) == (True, {newest, result["path"]})
     assert copies.restore_files()[0] == {"common", "original"}
 
     changed = copies.back_up(put(clone, "clone"), "--keep=5", status=1)["path"]
