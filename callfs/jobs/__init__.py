@@ -17,6 +17,7 @@ Each job is a Twisted service that only the main process runs. :mod:`callfs.daem
 - ``maintenance/``: garbage collection, expiry, the orphan sweep and the consistency check
 - ``rewinds/``: notices that PostgreSQL or Redis has lost commits
 - ``bucket/``: recalls content from the bucket, and notices a missing or copied bucket and a second database
+- ``file_batch``: drives the batches of a recall, a rewrite or a drain
 - ``backup_lease``: pauses garbage collection during a cluster backup
 - ``encryption/``: counts and rewrites the content under each key, on request
 - ``purge/``: purges history early if space is short

@@ -17,11 +17,11 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from msgspec.structs import replace
+from twisted.logger import Logger
 
 from callfs import paths
 from callfs.errors import (
     BadRequest,
-    CallFSError,
     Conflict,
     FileNotFound,
     InsufficientStorage,
@@ -30,28 +30,25 @@ from callfs.errors import (
 )
 from callfs.fs.context import FileContext
 from callfs.jobs.bucket.reports import BucketReport, BucketReports
+from callfs.jobs.file_batch import FileBatch, Item, SpaceBudget, space_for
 from callfs.metadata.features import Feature, require
 from callfs.metadata.storage.layout import BUCKET, Layout
 from callfs.metadata.storage.policy import StoragePolicy, own_policy, policy_of
 from callfs.metadata.storage.stored import S3, Goal, stored_of
 from callfs.metadata.storage.walks import TIERING
-from callfs.model import INLINE, Inode, S3Placement, encrypted_size
-from callfs.runtime.deferreds import gather_all, returns_deferred
+from callfs.model import INLINE, Inode, S3Placement
 from callfs.storage.cluster_state import read_cluster, read_policy
 from callfs.storage.content.executor import ROOT, Change, change_layout, layout_of
-from callfs.storage.content.read import Unreadable
-from callfs.storage.display import display_path
 from callfs.storage.placement.cluster import Cluster, slot_of
 from callfs.storage.placement.planner import Planner
 from callfs.storage.tree_walk import with_deep_descendants
 
 PAGE_SIZE = 1000
-_BATCH_SECONDS = 5.0
 _CONCURRENT_FILES = 8
-_OVERHEAD_BYTES = 8192
-"""The space that a blob takes beyond its content, for its label and its last block."""
 _SCAN = "#"
 """Starts a cursor of the scan of all blobs. The cursors of the walk are paths."""
+
+_log = Logger()
 
 
 @dataclass
@@ -99,18 +96,26 @@ async def recall_batch(
     nodes = [await reports.own(), *await reports.of_peers()]
     _check_settings(nodes)
     await _check_policies(context, chain)
-    spare = {each.instance_id: each.spare_bytes for each in nodes if each.spare_bytes is not None}
-    batch = _Batch(context, await read_cluster(context), spare, keep_seconds, is_dry_run)
-    batch.progress.planned.update(planned)
+    budget = SpaceBudget({each.instance_id: each.spare_bytes for each in nodes if each.spare_bytes is not None})
+    budget.taken.update(planned)
+    cluster = await read_cluster(context)
+    batch = FileBatch(
+        context, after, concurrency=_CONCURRENT_FILES, fatal=(MetadataUnavailable,), log_failure=_log_failure
+    )
+    recall = _Recall(context, batch, cluster, budget, keep_seconds, is_dry_run)
     if path == paths.ROOT and after.startswith(_SCAN):
-        batch.progress.after = await batch.scan(after.removeprefix(_SCAN))
+        await recall.scan(after.removeprefix(_SCAN))
     else:
-        batch.progress.after = await batch.walk(chain[-1], after)
-        if batch.progress.after is None and path == paths.ROOT and not is_dry_run:
-            batch.progress.after = _SCAN
-    if batch.progress.files and not is_dry_run:
+        await recall.walk(chain[-1], after)
+        if batch.after is None and path == paths.ROOT and not is_dry_run:
+            batch.after = _SCAN
+    if recall.files and not is_dry_run:
         context.on_garbage_queued()
-    return batch.progress
+    return RecallProgress(recall.files, recall.bytes, batch.failed, budget.taken, batch.after)
+
+
+def _log_failure(path: str) -> None:
+    _log.failure("{path} could not be recalled", event="recall_failed", path=path)
 
 
 def _check_settings(nodes: Sequence[BucketReport]) -> None:
@@ -157,47 +162,42 @@ def _goal_on_disks(file: Inode, policy: StoragePolicy) -> Goal:
     return policy.goal(replace(goal, replica=None), file.size)
 
 
-class _Batch:
+class _Recall:
     def __init__(
         self,
         context: FileContext,
+        batch: FileBatch,
         cluster: Cluster,
-        spare_bytes: Mapping[str, int],
+        budget: SpaceBudget,
         keep_seconds: float,
         is_dry_run: bool,
     ) -> None:
-        self.progress = RecallProgress()
+        self.files = self.bytes = 0
         self._context = context
+        self._batch = batch
         self._cluster = cluster
-        self._spare_bytes = spare_bytes
+        self._budget = budget
         self._keep_seconds = keep_seconds
         self._is_dry_run = is_dry_run
-        self._deadline_seconds = context.clock.seconds() + _BATCH_SECONDS
 
-    async def walk(self, directory: Inode, after: str) -> str | None:
-        """Recall the files in a page of the walk, and return the next cursor."""
+    async def walk(self, directory: Inode, after: str) -> None:
+        """Recall the files in a page of the walk."""
         if after and not after.startswith(paths.ELLIPSIS):
             raise BadRequest("invalid cursor: use the next_cursor value of the previous batch")
         page = await self._context.metadata.walk_below(directory.id, after, PAGE_SIZE)
-        for start in range(0, len(page), _CONCURRENT_FILES):
-            group = page[start : start + _CONCURRENT_FILES]
-            await gather_all([self._visit(entry, directory) for entry in group])
-            if self._context.clock.seconds() >= self._deadline_seconds:
-                return group[-1].path
-        return page[-1].path if len(page) == PAGE_SIZE else None
+        items = [Item(entry.path, entry.path, partial(self._visit, entry, directory)) for entry in page]
+        await self._batch.run_page(items, page[-1].path if len(page) == PAGE_SIZE else None)
 
-    async def scan(self, after: str) -> str | None:
-        """Recall the files that have a blob of the next page in the bucket, and return the next cursor."""
-        metadata = self._context.metadata
-        page = await metadata.list_blobs(after, PAGE_SIZE)
-        for blob, _ in page:
-            if blob.placement == S3Placement() and (file := await metadata.get_by_blob(blob.id)) is not None:
-                await self._recall(file)
-                if self._context.clock.seconds() >= self._deadline_seconds:
-                    return _SCAN + blob.id
-        return _SCAN + page[-1][0].id if len(page) == PAGE_SIZE else None
+    async def scan(self, after: str) -> None:
+        """Recall the files that have a blob of the next page in the bucket."""
+        page = await self._context.metadata.list_blobs(after, PAGE_SIZE)
+        items = [
+            Item(_SCAN + blob.id, path, partial(self._recall_blob, blob.id))
+            for blob, path in page
+            if blob.placement == S3Placement()
+        ]
+        await self._batch.run_page(items, _SCAN + page[-1][0].id if len(page) == PAGE_SIZE else None)
 
-    @returns_deferred
     async def _visit(self, entry: Inode, directory: Inode) -> None:
         metadata = self._context.metadata
         async for found in with_deep_descendants(metadata, [entry], directory.path.rstrip("/")):
@@ -205,22 +205,16 @@ class _Batch:
                 continue
             is_candidate = _uses_bucket(found) or paths.is_hidden(found.path)
             if is_candidate and (file := await metadata.get_by_id(found.id)) is not None:
-                await self._recall(file)
+                await self._batch.attempt(file.path, partial(self._recall, file))
+
+    async def _recall_blob(self, blob_id: str) -> None:
+        if (file := await self._batch.file_of(blob_id)) is not None:
+            await self._recall(file)
 
     async def _recall(self, file: Inode) -> None:
-        """Recall a file, or record why that is not possible."""
-        context = self._context
-        try:
-            size = await self._move(file, await read_policy(context, file))
-        except MetadataUnavailable:
-            raise
-        except (Unreadable, CallFSError) as error:
-            reason = error.reason if isinstance(error, Unreadable) else error.message
-            self.progress.failed.append((await display_path(context.metadata, file.path), reason))
-            return
-        if size is not None:
-            self.progress.files += 1
-            self.progress.bytes += size
+        if (size := await self._move(file, await read_policy(self._context, file))) is not None:
+            self.files += 1
+            self.bytes += size
 
     async def _move(self, file: Inode, policy: StoragePolicy) -> int | None:
         """Return the size of the file's new pieces, or ``None`` if it needs no change."""
@@ -255,20 +249,18 @@ class _Batch:
 
     def _place(self, file: Inode, goal: Goal, failed: Collection[str]) -> Layout | None:
         """Return a layout on the disks that meets the goal, and take its space from the spare space."""
-        cluster, planned, layout = self._cluster, self.progress.planned, layout_of(file)
+        cluster, layout = self._cluster, layout_of(file)
         accepting = {node.id for node in cluster.nodes.values() if not node.is_draining}
-        receivers = sorted(accepting.intersection(self._spare_bytes).difference(failed))
+        receivers = sorted(accepting.intersection(self._budget.spare).difference(failed))
         while True:
             planner = Planner(cluster=cluster, receivers=receivers, leaving=(BUCKET,), slot=slot_of(file.id))
             wanted = planner.plan(layout, goal) or layout
             tolerance = wanted.tolerance(cluster.topology.zone_of)
             if BUCKET in wanted.intact or tolerance < cluster.topology.target(goal.survive or 0):
                 return None
-            space = encrypted_size(_piece_bytes(file, wanted)) + _OVERHEAD_BYTES
+            space = space_for(_piece_bytes(file, wanted))
             needed = {node: count * space for node, count in _new_pieces(file, wanted).items()}
-            full = [node for node, size in needed.items() if planned[node] + size > self._spare_bytes[node]]
-            if not full:
-                planned.update(needed)
+            if not (full := self._budget.take(needed)):
                 return wanted
             receivers = [node for node in receivers if node not in full]
 

@@ -10,38 +10,33 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 
-from twisted.internet.defer import CancelledError
 from twisted.logger import Logger
 
-from callfs.errors import CallFSError, Conflict, KeyUnavailable, MetadataUnavailable
+from callfs.errors import Conflict, KeyUnavailable, MetadataUnavailable, PeerUnavailable
 from callfs.fs.context import FileContext
 from callfs.ids import blob_created_at, key_number, new_blob_id, with_key_number
 from callfs.jobs.backup_lease import BackupLeaseWatch
 from callfs.jobs.encryption.survey import is_outdated, outdated_garbage
+from callfs.jobs.file_batch import FileBatch, Item, Postponed, SpaceBudget, space_for
 from callfs.metadata.commands import DropGarbage, RepairInline
 from callfs.metadata.storage.encryption import Encryption, encryption_of
 from callfs.metadata.storage.layout import BUCKET, location_of
 from callfs.metadata.storage.stored import damaged_ids
-from callfs.model import INLINE, BlobRef, Inode, S3Placement, encrypted_size
-from callfs.paths import ELLIPSIS
-from callfs.runtime.deferreds import gather_all, returns_deferred
+from callfs.model import INLINE, BlobRef, Inode, S3Placement
+from callfs.runtime.deferreds import gather_all
 from callfs.storage.cluster_state import read_cluster, read_root
 from callfs.storage.content.executor import ROOT, Change, Changed, change_layout, layout_of
 from callfs.storage.content.inline import decrypt_inline, encrypt_inline
 from callfs.storage.content.inline_repair import is_intact
 from callfs.storage.content.read import Unreadable, require_blob
-from callfs.storage.display import display_path, displayed
 from callfs.storage.placement.cluster import Cluster
 from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND
 
-_BATCH_SECONDS = 5.0
 _PAGE_SIZE = 512
 _CONCURRENT_FILES = 16
 _DELETE_BATCH = 10_000
-_CONCURRENT_BYTES = 64 << 20
-_OVERHEAD_BYTES = 8192
-"""The space that a blob takes beyond its content, for its label and its last block."""
 _DAMAGED = "it is damaged; run callfs status"
 _log = Logger()
 
@@ -80,86 +75,74 @@ async def rewrite_batch(
     :raises callfs.errors.KeyUnavailable: this node lacks a key.
     """
     state = encryption_of(await read_root(context))
-    batch = _Batch(context, state, await read_cluster(context), keep_seconds, dict(spare_bytes), may_wait)
+    cluster = await read_cluster(context)
+    rewrite = _Rewrite(context, state, cluster, after, keep_seconds, SpaceBudget(spare_bytes), may_wait)
     try:
-        await batch.run(after)
+        return await rewrite.run()
     finally:
         context.on_garbage_queued()
-    return batch.progress
 
 
-class _Batch:
+def _log_failure(path: str) -> None:
+    _log.failure("{path} could not be rewritten", event="rewrite_failed", path=path)
+
+
+class _Rewrite:
     def __init__(
         self,
         context: FileContext,
         state: Encryption,
         cluster: Cluster,
+        after: str,
         keep_seconds: float,
-        spare_bytes: dict[str, int],
+        budget: SpaceBudget,
         may_wait: bool,
     ) -> None:
-        self.progress = RewriteProgress()
+        self._batch = FileBatch(
+            context,
+            after,
+            concurrency=_CONCURRENT_FILES,
+            fatal=(KeyUnavailable, MetadataUnavailable),
+            log_failure=_log_failure,
+        )
+        self._progress = RewriteProgress(failed=self._batch.failed)
         self._context = context
         self._state = state
         self._cluster = cluster
         self._keep_seconds = keep_seconds
-        self._spare_bytes = spare_bytes
+        self._budget = budget
         self._may_wait = may_wait
-        self._seen_files: set[str] = set()
         self._used: set[str] = set()
-        self._lacking: list[tuple[str, int, str]] = []
 
-    async def run(self, after: str) -> None:
-        context, state, progress = self._context, self._state, self.progress
-        deadline = context.clock.seconds() + _BATCH_SECONDS
-        while page := await context.metadata.list_blobs(after, _PAGE_SIZE):
-            outdated = [(blob, path) for blob, path in page if path and is_outdated(state, blob.id, blob.placement)]
-            while outdated:
-                group = _take_group(outdated)
-                await gather_all([self._rewrite(*each) for each in group])
-                if await self._wait_or_skip():
-                    progress.after = after
-                    return
-                after = group[-1][0].id
-                if outdated and context.clock.seconds() >= deadline:
-                    progress.after = after
-                    return
-            after = page[-1][0].id
-            if not state.except_disks and key_number(after) == state.active:
-                after = with_key_number("z" * len(after), state.active)  # all blobs in this range are current
-            if context.clock.seconds() >= deadline:
-                progress.after = after
-                return
+    async def run(self) -> RewriteProgress:
+        batch, state = self._batch, self._state
+        while page := await self._context.metadata.list_blobs(batch.after or "", _PAGE_SIZE):
+            items = [
+                Item(blob.id, path, partial(self._rewrite, blob), blob.size)
+                for blob, path in page
+                if path and is_outdated(state, blob.id, blob.placement)
+            ]
+            end = page[-1][0].id
+            if not state.except_disks and key_number(end) == state.active:
+                end = with_key_number("z" * len(end), state.active)  # all blobs in this range are current
+            if not await batch.run_page(items, end):
+                self._progress.after = batch.after
+                break
+        return self._progress
 
-    @returns_deferred
-    async def _rewrite(self, piece: BlobRef, path: str) -> None:
-        """Rewrite the file that has a piece, or record why that is not possible."""
-        context, reason = self._context, None
-        try:
-            inode = await context.metadata.get_by_blob(piece.id)
-            if inode is None or inode.id in self._seen_files:
-                return
-            self._seen_files.add(inode.id)
-            if damaged_ids(inode):
-                reason = _DAMAGED
-            elif piece.placement == INLINE:
-                reason = await self._rewrite_inline(inode, piece)
-            elif (shortage := self._reserve(inode)) is not None:
-                self._lacking.append((*shortage, path))
-            elif changes := await self._replace_pieces(inode):
-                self._count(sum(each.pieces for each in changes), sum(each.bytes for each in changes))
-                self._used.update(map(location_of, self._outdated(inode)))
-        except (CancelledError, KeyUnavailable, MetadataUnavailable):
-            raise
-        except Unreadable as failure:
-            reason = failure.reason
-        except CallFSError as error:
-            reason = error.message
-        except Exception as error:
-            _log.failure("{path} could not be rewritten", event="rewrite_failed", path=displayed(path, ELLIPSIS))
-            reason = f"internal error: {type(error).__name__}"
-        if reason is not None:
-            await self._fail(path, reason)
+    async def _rewrite(self, piece: BlobRef) -> None:
+        """Rewrite the file that has a piece."""
+        if (inode := await self._batch.file_of(piece.id)) is None:
+            return
+        if damaged_ids(inode):
+            raise Conflict(_DAMAGED)
+        if piece.placement == INLINE:
+            await self._rewrite_inline(inode, piece)
+            return
+        self._reserve(inode)
+        if changes := await self._replace_pieces(inode):
+            self._count(sum(each.pieces for each in changes), sum(each.bytes for each in changes))
+            self._used.update(map(location_of, self._outdated(inode)))
 
     async def _replace_pieces(self, inode: Inode) -> list[Changed]:
         """Replace a file's outdated pieces. Those in the bucket can need a second change."""
@@ -177,56 +160,51 @@ class _Batch:
         return has_both and self._keep_seconds > 0 and self._context.metadata.may_rewind
 
     def _count(self, blobs: int, size: int) -> None:
-        self.progress.blobs += blobs
-        self.progress.files += 1
-        self.progress.bytes += size
+        self._progress.blobs += blobs
+        self._progress.files += 1
+        self._progress.bytes += size
 
-    async def _rewrite_inline(self, inode: Inode, blob: BlobRef) -> str | None:
+    async def _rewrite_inline(self, inode: Inode, blob: BlobRef) -> None:
         context, keys = self._context, self._context.keys
         stored = await context.metadata.get_content(blob.id)
         content = await decrypt_inline(keys, blob.id, stored)
         if content is None or not await is_intact(context, stored, blob):
-            return None if await context.metadata.get_by_blob(blob.id) is None else _DAMAGED
+            if await context.metadata.get_by_blob(blob.id) is None:
+                return
+            raise Conflict(_DAMAGED)
         number = (await context.encryption()).on_disks  # it may have changed during the batch
         # Inline content is never an orphan, so its ID can keep the time at which it was written.
         new_id = with_key_number(new_blob_id(blob_created_at(blob.id), context.token_bytes), number)
         stored = await encrypt_inline(keys, new_id, content)
         if await decrypt_inline(keys, new_id, stored) != content:
-            return "the new copy could not be read back"
+            raise Unreadable("the new copy could not be read back")
         command = RepairInline(
             at=context.now(), inode_id=inode.id, blob_id=blob.id, content=stored, new_blob_id=new_id
         )
         if (await context.metadata.apply(command)).count:
             self._count(1, blob.size)
-        return None
 
     def _outdated(self, inode: Inode) -> list[BlobRef]:
         pieces = require_blob(inode).stored_blobs()
         return [piece for piece in pieces if is_outdated(self._state, piece.id, piece.placement)]
 
-    def _reserve(self, inode: Inode) -> tuple[str, int] | None:
-        """Take the space for a file's new pieces from the spare space, or return a node and the bytes it lacks."""
+    def _reserve(self, inode: Inode) -> None:
+        """Take the space for a file's new pieces from the budget, or postpone the file."""
         needed = Counter[str]()
         for piece in self._outdated(inode):
-            needed[location_of(piece)] += _space_for(piece)
+            needed[location_of(piece)] += space_for(piece.size)
         del needed[BUCKET]
-        for node, size in needed.items():
-            if (lacking := size - self._spare_bytes.get(node, 0)) > 0:
-                return node, lacking
-        for node, size in needed.items():
-            self._spare_bytes[node] -= size
-        return None
-
-    async def _wait_or_skip(self) -> bool:
-        """Return whether a file that did not fit may fit later. Otherwise record all such files as failed."""
-        lacking, self._lacking = self._lacking, []
-        for node, size, _ in lacking:
-            if node in self._spare_bytes and (node in self._used or await self._will_free(node, size)):
-                self.progress.waits_for = node
-                return True
-        for node, _, path in lacking:
+        for node, size in self._budget.take(needed).items():
+            if node not in self._budget.spare:
+                raise PeerUnavailable(f"node {node} is not available")
             reason = f"a second copy does not fit on node {node} without purging the history; free up space"
-            await self._fail(path, reason if node in self._spare_bytes else f"node {node} is not available")
+            raise Postponed(partial(self._should_wait, node, size), reason)
+
+    async def _should_wait(self, node: str, size: int) -> bool:
+        """Return whether a node may have the bytes that it lacks once it has deleted the replaced blobs."""
+        if node in self._used or await self._will_free(node, size):
+            self._progress.waits_for = node
+            return True
         return False
 
     async def _will_free(self, node: str, size: int) -> bool:
@@ -234,10 +212,7 @@ class _Batch:
         context = self._context
         due_at = context.garbage_not_before(context.now())
         rows = await context.metadata.garbage(due_at, LOCAL_BACKEND, node, _PAGE_SIZE) if self._may_wait else ()
-        return len(rows) == _PAGE_SIZE or sum(_space_for(row.blob) for row in rows) >= size
-
-    async def _fail(self, path: str, reason: str) -> None:
-        self.progress.failed.append((await display_path(self._context.metadata, path), reason))
+        return len(rows) == _PAGE_SIZE or sum(space_for(row.blob.size) for row in rows) >= size
 
     def _plan(self, inode: Inode, failed: Collection[str]) -> Change | None:
         if failed or not (outdated := self._outdated(inode)):
@@ -253,19 +228,6 @@ class _Batch:
             replaced={piece.id for piece in outdated},
             keep_seconds=self._keep_seconds if is_in_bucket else 0,
         )
-
-
-def _space_for(piece: BlobRef) -> int:
-    return encrypted_size(piece.size) + _OVERHEAD_BYTES
-
-
-def _take_group(pieces: list[tuple[BlobRef, str]]) -> list[tuple[BlobRef, str]]:
-    """Remove and return the next pieces to rewrite concurrently. A large one ends its group."""
-    group, size = list[tuple[BlobRef, str]](), 0
-    while pieces and len(group) < _CONCURRENT_FILES and size < _CONCURRENT_BYTES:
-        group.append(pieces.pop(0))
-        size += group[-1][0].size
-    return group
 
 
 async def delete_kept(context: FileContext) -> int:

@@ -8,26 +8,24 @@ elsewhere.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection
 from dataclasses import dataclass, replace
+from functools import partial
 
-from twisted.internet.defer import CancelledError
 from twisted.logger import Logger
 
-from callfs.errors import BadRequest, CallFSError, Conflict, PeerUnavailable
+from callfs.errors import BadRequest, Conflict, PeerUnavailable
 from callfs.fs.context import FileContext
+from callfs.jobs.file_batch import FileBatch, Item
 from callfs.metadata.commands import ForgetInstance, MarkDraining
 from callfs.metadata.storage.layout import BUCKET
 from callfs.metadata.storage.stored import COPIES, S3, Goal, stored_of
 from callfs.model import BlobPlacement, BlobRef, Inode, LocalPlacement
-from callfs.paths import ELLIPSIS
-from callfs.runtime.deferreds import MAX_CONCURRENT, returns_deferred
-from callfs.runtime.in_flight import map_in_order
+from callfs.runtime.deferreds import MAX_CONCURRENT
 from callfs.storage.cluster_state import ALIVE_SECONDS, probe_cluster
 from callfs.storage.content.executor import ROOT, Change, change_layout, layout_of
-from callfs.storage.content.read import Unreadable
 from callfs.storage.context import StorageContext, microseconds
-from callfs.storage.display import display_path, displayed
 from callfs.storage.placement.cluster import Cluster, slot_of
 from callfs.storage.placement.planner import Planner
 from callfs.storage.placement.rules import S3_BACKEND
@@ -55,13 +53,6 @@ class DrainProgress:
     failed: tuple[tuple[str, str], ...]
     after: str | None
     closing: bool = False
-
-
-@dataclass(frozen=True)
-class _Outcome:
-    moved: int = 0
-    bytes: int = 0
-    failed: tuple[str, str] | None = None
 
 
 async def mark_draining(context: StorageContext, instance_id: str, draining: bool) -> bool:
@@ -98,25 +89,32 @@ async def drain_batch(
     receivers = [] if is_empty_peer and target is None else _receivers(context, cluster, instance_id, target)
     if target is not None:
         cluster = replace(cluster, has_shards_in_bucket=not isinstance(target, LocalPlacement))
-    drain = _Drain(context, cluster, instance_id, receivers, force)
+    # The client limits the number of blobs instead of the time.
+    batch = FileBatch(
+        context, after, concurrency=MAX_CONCURRENT, seconds=math.inf, fatal=(), log_failure=_log_failure
+    )
+    drain = _Drain(context, batch, cluster, instance_id, receivers, force)
     if not page and instance_id not in cluster.nodes:
         raise BadRequest(f"unknown instance {instance_id!r}; 'callfs node list' shows the known ones")
     is_marked = instance_id in cluster.nodes and cluster.nodes[instance_id].is_draining
     closing = not is_marked and await mark_draining(context, instance_id, True)
-    outcomes = await map_in_order(page, lambda each: drain.move_piece(*each), MAX_CONCURRENT)
-    if any(outcome.moved for outcome in outcomes):
+    items = [Item(blob.id, path, partial(drain.move_file, blob)) for blob, path in page]
+    await batch.run_page(items, None if len(page) < limit else page[-1][0].id)
+    if drain.moved:
         context.on_garbage_queued()
         context.on_replication_queued()
-    failed = tuple(outcome.failed for outcome in outcomes if outcome.failed is not None)
-    moved = sum(outcome.moved for outcome in outcomes)
     return DrainProgress(
-        moved=moved,
-        bytes=sum(outcome.bytes for outcome in outcomes),
-        skipped=max(0, len(outcomes) - moved - len(failed)),
-        failed=failed,
-        after=None if len(page) < limit else page[-1][0].id,
+        moved=drain.moved,
+        bytes=drain.bytes,
+        skipped=max(0, len(page) - drain.moved - len(batch.failed)),
+        failed=tuple(batch.failed),
+        after=batch.after,
         closing=closing,
     )
+
+
+def _log_failure(path: str) -> None:
+    _log.failure("{path} could not be relocated", event="drain_failed", path=path)
 
 
 async def forget_instance(context: FileContext, instance_id: str, force: bool = False) -> int:
@@ -179,40 +177,34 @@ class _Drain:
     The relocation of one node's pieces.
 
     :param force: whether a file may end up below its target.
+    :ivar moved: the number of pieces that were relocated.
+    :ivar bytes: the number of bytes that were transferred.
     """
 
     def __init__(
-        self, context: FileContext, cluster: Cluster, instance_id: str, receivers: list[str], force: bool
+        self,
+        context: FileContext,
+        batch: FileBatch,
+        cluster: Cluster,
+        instance_id: str,
+        receivers: list[str],
+        force: bool,
     ) -> None:
+        self.moved = self.bytes = 0
         self._context = context
+        self._batch = batch
         self._cluster = cluster
         self._instance_id = instance_id
         self._receivers = receivers
         self._gone = (instance_id,) if force or not cluster.is_up(instance_id) else ()
-        self._seen_files: set[str] = set()
 
-    @returns_deferred
-    async def move_piece(self, piece: BlobRef, path: str) -> _Outcome:
-        """Relocate all of a file's pieces. Errors are returned in the outcome, and only cancellation is raised."""
-        shown = displayed(path, ELLIPSIS)
-        try:
-            shown = await display_path(self._context.metadata, path)
-            inode = await self._context.metadata.get_by_blob(piece.id)
-            if inode is None or inode.id in self._seen_files:
-                return _Outcome()
-            self._seen_files.add(inode.id)
-            changed = await change_layout(self._context, inode, self._plan, ROOT)
-            return _Outcome() if changed is None else _Outcome(self._count_pieces(inode), changed.bytes)
-        except CancelledError:
-            raise
-        except Unreadable as failure:
-            reason = failure.reason
-        except CallFSError as error:
-            reason = error.message
-        except Exception as error:
-            _log.failure("{path} could not be relocated", event="drain_failed", path=shown)
-            reason = f"internal error: {type(error).__name__}"
-        return _Outcome(failed=(shown, reason))
+    async def move_file(self, piece: BlobRef) -> None:
+        """Relocate a piece, and the others that its file has on the node."""
+        if (inode := await self._batch.file_of(piece.id)) is None:
+            return
+        if (changed := await change_layout(self._context, inode, self._plan, ROOT)) is not None:
+            self.moved += self._count_pieces(inode)
+            self.bytes += changed.bytes
 
     def _count_pieces(self, inode: Inode) -> int:
         layout = layout_of(inode)

@@ -161,9 +161,13 @@ class RewriteTests(EncryptedCase):
             await self.advance(1)
         await self.use_key(1)
         spare = AMPLE | {NODE: 150_000}
+        after = ""
         for _ in range(2):
-            progress = await self.rewrite(spare)
-            assert (progress.files, progress.waits_for, progress.after, progress.failed) == (1, NODE, "", [])
+            progress = await rewrite_batch(self.filesystem.context, after, 0, spare, False)
+            assert (progress.files, progress.waits_for, progress.failed) == (1, NODE, [])
+            assert progress.after > after
+            after = progress.after
+        assert [await self.keys_of(path) for path in ("/a", "/b")] == [{1}, {1}]
         enough_without_garbage = AMPLE | {NODE: 450_000}
         assert (await self.rewrite(enough_without_garbage, may_wait=True)).waits_for == NODE
         for progress in (await self.rewrite(enough_without_garbage), await self.rewrite(spare, may_wait=True)):
