@@ -136,8 +136,9 @@ def _report(tree: RecoveredTree, count: int, inline_max_bytes: int) -> None:
     record(files=count)
     click.echo(f"Rebuilt the metadata of {count_text(count, 'file')}.{note if tree.unknown else ''}")
     click.echo(
-        "Modes and grants were not recovered, so every file is now private to the user who wrote it, and "
-        "directories with files of several users are private to root. Share them again with 'callfs chmod'.",
+        "Modes and grants were not recovered, so every file is now private to the user who wrote it. A "
+        "directory is shared among the users who wrote into it; 'callfs access' lists them. Share the files again "
+        "with 'callfs chmod'.",
         err=True,
     )
     losses = []

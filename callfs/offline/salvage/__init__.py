@@ -10,6 +10,7 @@ Recovery of metadata from whatever is left.
 - ``access``: selects the links, accounts and other records
 - ``continuation``: keeps the store on its line of backups
 - ``unclaimed``: adopts the blobs that are newer than a restored backup
+- ``directories``: creates their directories, and leads each writer to their files
 - ``fencing``: protects adopted blobs from writers that are still running
 - ``survey``: lists the blobs of a stopped node, with their labels and digests
 - ``bucket``: does the same for the unreferenced objects in the bucket

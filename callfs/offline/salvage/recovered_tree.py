@@ -5,7 +5,8 @@ Each blob, or each set of shards that decodes correctly, is first a *version* of
 Versions of a path with the same content are then merged into one file with several copies. The newest file gets the
 path. The others go to ``/recovered``, since one may have been renamed before the next was written.
 
-Labels have no modes, so everything is private. A directory with files of several users belongs to root.
+Labels have no modes, so everything is private. A home belongs to its user, and any other directory with files of
+several users to root. Grants then lead each writer to their files: see :meth:`RecoveredTree._access_to`.
 """
 
 from __future__ import annotations
@@ -21,24 +22,36 @@ from operator import itemgetter
 
 import msgspec
 
+from callfs.account_rules import HOMES
 from callfs.errors import InvalidPath
+from callfs.grants import (
+    ACCESS_ATTRIBUTE,
+    MAX_GRANTS_PER_DIRECTORY,
+    NO_SETTINGS,
+    USER,
+    DirectoryAccess,
+    encode_settings,
+)
 from callfs.ids import blob_created_at, is_blob_id
 from callfs.metadata.export_format import GarbageRecord, InodeRecord
 from callfs.metadata.storage.layout import placement_at
 from callfs.metadata.storage.stored import Stored, implied_goal, with_stored
+from callfs.metadata.system_attributes import with_attribute
 from callfs.model import (
+    DIRECTORY_MODE,
     ROOT_INODE,
     ROOT_INODE_ID,
     ROOT_USER,
     BlobRef,
     Inode,
     InodeType,
+    Level,
     Shard,
 )
 from callfs.offline.salvage.reassembly import is_plausible, reassemble
 from callfs.offline.salvage.remains import scratch_database
 from callfs.offline.salvage.survey import BlobSource, FoundBlob
-from callfs.paths import ancestors, canonical, name, parent
+from callfs.paths import ancestors, canonical, is_within, name, parent
 from callfs.runtime.written_file import PART_PREFIX
 from callfs.storage.placement.rules import with_copies
 
@@ -54,7 +67,7 @@ CREATE INDEX unlabeled_by_digest ON unlabeled (sha256);
 CREATE TABLE versions (path TEXT, version BLOB, id TEXT);
 CREATE INDEX versions_by_id ON versions (id);
 CREATE TABLE files (path TEXT PRIMARY KEY, version BLOB);
-CREATE TABLE directories (path TEXT PRIMARY KEY, owner TEXT) WITHOUT ROWID;
+CREATE TABLE writers (path TEXT, user TEXT, is_direct, PRIMARY KEY (path, user)) WITHOUT ROWID;
 CREATE TABLE garbage (blob BLOB);
 """
 
@@ -146,7 +159,7 @@ class RecoveredTree:
             for version in older:
                 self._add_file(None, msgspec.structs.replace(version, origin=f"earlier version of {path}"))
         # A path that is a directory for other files cannot also be a file.
-        conflicts = execute("SELECT * FROM files WHERE path IN (SELECT path FROM directories)").fetchall()
+        conflicts = execute("SELECT * FROM files WHERE path IN (SELECT path FROM writers)").fetchall()
         for path, version in conflicts:
             moved = msgspec.structs.replace(_decode_version(version), origin=f"file at {path}, now a directory")
             execute(
@@ -286,11 +299,62 @@ class RecoveredTree:
         return path
 
     def _add_directories(self, path: str, owner: str) -> None:
-        directories = [(directory, owner, ROOT_USER) for directory in ancestors(path) if directory != "/"]
         self._database.executemany(
-            "INSERT INTO directories VALUES (?1, ?2) ON CONFLICT DO UPDATE SET owner = ?3 WHERE owner <> ?2",
-            directories,
+            "INSERT INTO writers VALUES (?1, ?2, ?3) ON CONFLICT DO UPDATE SET is_direct = is_direct OR ?3",
+            [(directory, owner, directory == parent(path)) for directory in ancestors(path) if directory != "/"],
         )
+
+    def _writers(self, directory: str) -> dict[str, bool]:
+        """Return the users who have files below a directory, and whether one is directly in it."""
+        query = "SELECT user, is_direct FROM writers WHERE path = ? ORDER BY user"
+        return dict(self._database.execute(query, (directory,)).fetchall())
+
+    def _is_home(self, directory: str) -> bool:
+        return parent(directory) == HOMES and name(directory) in self._writers(directory)
+
+    def _has_homes(self) -> bool:
+        return any(self._is_home(f"{HOMES}/{user}") for user in self._writers(HOMES))
+
+    def _owner_of(self, directory: str) -> str:
+        if self._is_home(directory):
+            return name(directory)
+        writers = list(self._writers(directory))
+        is_reserved = directory == RECOVERED or (directory == HOMES and self._has_homes())
+        return writers[0] if len(writers) == 1 and not is_reserved else ROOT_USER
+
+    def _access_to(self, directory: str) -> DirectoryAccess:
+        """
+        Return the grants that writers need in a private directory.
+
+        Only a user who wrote directly into it gets one, and has therefore known its names before. The private
+        entries of other users block that grant. A subdirectory of one writer has a grant of its own.
+        """
+        if is_within(directory, RECOVERED):
+            return NO_SETTINGS
+        owner, writers = self._owner_of(directory), self._writers(directory)
+        users = [user for user, is_direct in writers.items() if is_direct and user not in (owner, ROOT_USER)]
+        grants = {}
+        if self._is_home(directory):
+            grants[USER + owner] = Level.MANAGE
+        elif owner != ROOT_USER and (parent(directory) == "/" or self._owner_of(parent(directory)) != owner):
+            grants[USER + owner] = Level.WRITE
+        grants |= {USER + user: Level.WRITE for user in users}
+        if len(grants) > MAX_GRANTS_PER_DIRECTORY:
+            self.warnings.append(f"{directory} has too many writers for a grant each; share it with a group.")
+            return NO_SETTINGS
+        return DirectoryAccess(grants)
+
+    def _directory(self, inode: Inode, has_grants: bool) -> Inode:
+        """Return a private directory with its owner and its access settings."""
+        inode = msgspec.structs.replace(inode, owner=self._owner_of(inode.path))
+        if not has_grants:
+            return inode
+        if inode.path == HOMES and self._has_homes():  # as for a new user, so that nobody can occupy a name
+            inode = msgspec.structs.replace(inode, mode=DIRECTORY_MODE)
+            access = DirectoryAccess(others_may_create=False)
+        else:
+            access = self._access_to(inode.path)
+        return with_attribute(inode, ACCESS_ATTRIBUTE, encode_settings(access))
 
     def _discard(self, blobs: Iterable[BlobRef]) -> None:
         for blob in blobs:
@@ -299,13 +363,15 @@ class RecoveredTree:
     def _insert(self, table: str, *values: object) -> None:
         self._database.execute(f"INSERT INTO {table} VALUES ({', '.join('?' * len(values))})", values)  # noqa: S608
 
-    def records(self, now: int) -> Iterator[InodeRecord | GarbageRecord]:
-        """Yield the records of the tree, with parents before their children, and then those of surplus blobs."""
+    def records(self, now: int, has_grants: bool = True) -> Iterator[InodeRecord | GarbageRecord]:
+        """
+        Yield the records of the tree, with parents before their children, and then those of surplus blobs.
+
+        :param has_grants: whether the directories give their writers access.
+        """
         yield InodeRecord(inode=ROOT_INODE)
-        query = (
-            "SELECT path, owner, NULL FROM directories UNION ALL SELECT path, NULL, version FROM files ORDER BY 1"
-        )
-        for path, owner, data in self._database.execute(query):
+        query = "SELECT DISTINCT path, NULL FROM writers UNION ALL SELECT path, version FROM files ORDER BY 1"
+        for path, data in self._database.execute(query):
             version = None if data is None else _decode_version(data)
             at = now if version is None else version.mtime
             inode = Inode(
@@ -314,14 +380,16 @@ class RecoveredTree:
                 parent_id=_inode_id(parent(path)),
                 type=InodeType.DIRECTORY if version is None else InodeType.FILE,
                 mode=0o700 if version is None else 0o600,
-                owner=owner if version is None else _owner(version),
+                owner=ROOT_USER if version is None else _owner(version),
                 mtime=at,
                 ctime=at,
                 created_at=at,
                 content_id=None if version is None else hash_id(version.blob.id),
                 blob=None if version is None else version.blob,
             )
-            if version is not None and not version.is_intact:
+            if version is None:
+                inode = self._directory(inode, has_grants)
+            elif not version.is_intact:
                 inode = with_stored(inode, Stored(implied_goal(version.blob), tuple(sorted(version.blob.ids()))))
             yield InodeRecord(inode=inode, content=b"" if version is None else version.checksums)
         for (data,) in self._database.execute("SELECT blob FROM garbage"):

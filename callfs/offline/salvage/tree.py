@@ -350,7 +350,7 @@ class SalvagedTree:
         tops = {ROOT_INODE_ID: ROOT_INODE_ID}
         if not at_their_paths:
             tops = dict.fromkeys((ROOT_INODE_ID, hash_id(RECOVERED)), self._recovered())
-        for record in self._finder.labeled.records(self._now):
+        for record in self._finder.labeled.records(self._now, has_grants=keeps_writers):
             if isinstance(record, GarbageRecord):
                 self._execute("INSERT INTO garbage VALUES (?)", (msgspec.msgpack.encode(record.blob),))
             elif (inode := record.inode).id not in tops and (inode.blob is None or self._finder.claim(inode.blob)):

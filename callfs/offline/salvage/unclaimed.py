@@ -7,7 +7,6 @@ import secrets
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
-from itertools import count
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
@@ -23,23 +22,22 @@ from callfs.errors import (
     ParentNotADirectory,
     PermissionDenied,
 )
-from callfs.grants import settings_of
 from callfs.ids import new_blob_id, new_content_id, new_inode_ids
 from callfs.jobs.maintenance.fsck_hold import held_blobs
 from callfs.jobs.rewinds.alarm import restore_keys
-from callfs.metadata.commands import CreateDirectory, CreateFile
+from callfs.metadata.commands import CreateFile
 from callfs.metadata.export_format import InodeRecord
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.layout import BUCKET, location_of
-from callfs.model import ROOT_INODE_ID, ROOT_USER, BlobRef, Principal
+from callfs.model import ROOT_INODE_ID, BlobRef, Principal
 from callfs.offline.generation import name_for
 from callfs.offline.reporting import CommandFailed, Environment
+from callfs.offline.salvage.directories import AdoptedDirectories
 from callfs.offline.salvage.fencing import Fence, fences_disks
 from callfs.offline.salvage.reassembly import reassemble
 from callfs.offline.salvage.recovered_tree import RECOVERED, RecoveredTree
 from callfs.offline.salvage.survey import MAX_READ_BYTES, BlobSource
 from callfs.runtime.quantities import count_text
-from callfs.sharing import is_private
 
 
 class Adopted(NamedTuple):
@@ -85,9 +83,10 @@ async def adopt_unclaimed(
     )
     incomplete = len(tree.problems)
     await environment.in_thread(tree.arrange)
-    adopted, problems = 0, [*tree.warnings, *tree.problems]
+    adopted, problems = 0, list(tree.problems)
     duplicates, newer_directory = 0, None
     fallback, fence = f"{RECOVERED}-{name_for(now)}", Fence(store, bucket, problems.append)
+    directories = AdoptedDirectories(store, now, environment.report.say)
     for record in tree.records(now):
         if not isinstance(record, InodeRecord) or (inode := record.inode).id == ROOT_INODE_ID:
             continue
@@ -96,18 +95,19 @@ async def adopt_unclaimed(
         try:
             path, directory = inode.path, None
             if paths.is_within(path, RECOVERED):
-                path = await _private_directory(store, RECOVERED, now) + path.removeprefix(RECOVERED)
+                path = await directories.private(RECOVERED) + path.removeprefix(RECOVERED)
             if inode.blob is None:
                 with suppress(FileAlreadyExists, ParentNotADirectory):
-                    await _create_directory(store, path, inode.owner, now)
+                    await directories.add(path, inode)
                 continue
             if not await _is_free(store, path):
                 existing = await store.get(path)
                 if existing and await environment.in_thread(_is_duplicate, inode.blob, existing.blob, sources):
                     duplicates += 1
                     continue
-                directory = await _private_directory(store, fallback, now)
+                directory = await directories.private(fallback)
                 path = directory + inode.path
+                await directories.prepare_for(path, inode.owner)
             if not await fence.adopt(inode, now, partial(_create_file, store, record, path, now)):
                 continue
         except (BlobMissing, BlobDamaged):
@@ -126,6 +126,7 @@ async def adopt_unclaimed(
             newer_directory = directory or newer_directory
             origin = tree.origin(inode.path)
             environment.report.say(f"adopted: {path} ({origin})" if origin else f"adopted: {path}")
+    problems += tree.warnings
     if duplicates:
         environment.report.say(
             f"Skipped {count_text(duplicates, 'duplicate')} of intact files at the same paths. Their blobs stay "
@@ -173,30 +174,6 @@ async def _record_keys(store: IMetadataStore, environment: Environment, disks: I
 async def _is_free(store: IMetadataStore, path: str) -> bool:
     deepest = (await store.get_chain(path))[-1]
     return deepest.is_directory and deepest.path != path
-
-
-async def _private_directory(store: IMetadataStore, wanted: str, now: int) -> str:
-    """Return a closed directory of root without grants. It gets a numbered name if something else has the path."""
-    path, numbers = wanted, count(2)
-    while True:
-        with suppress(FileAlreadyExists):
-            await _create_directory(store, path, ROOT_USER, now)
-        found = await store.get(path)
-        is_closed = found is not None and is_private(found.mode) and not settings_of(found).grants
-        if found is not None and is_closed and found.is_directory and found.owner == ROOT_USER:
-            return path
-        path = f"{wanted}-{next(numbers)}"
-
-
-async def _create_directory(store: IMetadataStore, path: str, owner: str, now: int) -> None:
-    if await store.get(path) is None:
-        own, *parents = new_inode_ids(now, secrets.token_bytes, paths.depth(path) + 1)
-        principal = Principal(owner, is_admin=True)
-        await store.apply(
-            CreateDirectory(
-                at=now, principal=principal, path=path, inode_id=own, parent_ids=tuple(parents), mode=0o700
-            )
-        )
 
 
 async def _create_file(store: IMetadataStore, record: InodeRecord, path: str, now: int, blob: BlobRef) -> None:
