@@ -30,6 +30,12 @@ _LOCK_POLL_SECONDS = 30
 _STOP_SECONDS = 20
 _MAX_MESSAGE = 600
 _WATCH_SECONDS = 0.5
+_OLDEST = (0, 14)
+_UPGRADE_ADVICE = (
+    "off-site backups need 0.14 or newer. Download the binary from https://restic.net, and install it with "
+    "'install -m 755 FILE /usr/local/bin/restic'"
+)
+"""Distributions disable ``restic self-update``."""
 _LOCKS_ADVICE = (
     "the storage refuses to delete restic's lock. Allow the key to delete below locks/, which holds no backups; "
     "that is necessary even with KEEP_ALL_SNAPSHOTS"
@@ -57,7 +63,7 @@ class Restic:
     :param account: the user as whom root runs it.
     :param seconds: the time limit of all calls together.
     :param is_probe: whether the first failure to open the repository is final, because a person is waiting.
-    :raises CommandFailed: restic is not installed.
+    :raises CommandFailed: restic is not installed, or is too old.
     :ivar inherited: the descriptors that the program keeps open.
     :ivar has_skipped_damage: whether a download has found damage in the repository.
     :ivar warnings: the messages of the last successful command.
@@ -95,6 +101,13 @@ class Restic:
             self._environment["HOME"] = account.pw_dir
             self._environment.pop("TMPDIR", None)
         self._environment.update(repository.variables)
+        self._check_version(program)
+
+    def _check_version(self, program: str) -> None:
+        """Refuse an old restic, whose errors would blame the repository. An unknown format may be a newer one."""
+        found = re.match(r"restic ((\d+)\.(\d+)\S*)", self._execute("version"))
+        if found is not None and (int(found[2]), int(found[3])) < _OLDEST:
+            raise CommandFailed(f"{program} has the version {found[1]}, but {_UPGRADE_ADVICE}")
 
     def exists(self) -> bool:
         """

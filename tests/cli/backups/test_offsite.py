@@ -88,6 +88,21 @@ def test_a_missing_restic_names_its_package(monkeypatch, tmp_path):
         Restic(REPOSITORY)
 
 
+@pytest.mark.parametrize("version", ["0.9.6", "0.12.1", "0.13.1-dev"])
+def test_an_old_restic_is_refused_until_a_newer_one_precedes_it(monkeypatch, tmp_path, version):
+    def install(directory, version):
+        (program := tmp_path / directory / "restic").parent.mkdir()
+        program.write_text(f"#!/bin/sh\necho restic {version} compiled with go1.18.1 on linux/amd64\n")
+        program.chmod(0o755)
+
+    monkeypatch.setenv("PATH", f"{tmp_path}/local:{tmp_path}/system")
+    install("system", version)
+    with pytest.raises(CommandFailed, match=f"system/restic has the version {version}, .*/usr/local/bin/restic"):
+        Restic(REPOSITORY)
+    install("local", "1.0.0")
+    Restic(REPOSITORY)
+
+
 def snapshots(*backups):
     foreign = [
         {"id": "none"},
