@@ -22,6 +22,7 @@ from tests.support.loop_disks import loop_disks
 from tests.support.manual import block
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(180)]
+TO_MIRROR = "btrfs balance start -dconvert=raid1 -mconvert=raid1"
 FILES = {f"/{size}": os.urandom(size) for size in (100, 10_000, 100_000, 1_000_000)}
 
 
@@ -84,6 +85,8 @@ def test_one_device_and_its_conversion_to_a_mirror(disks, daemon):
     assert "btrfs" not in str(get(daemon, "/v1/status")["findings"])
 
     disks.run(f"btrfs device add {disks.attach('b')} {disks.point}; chattr -C {disks.point}/callfs")
+    assert "no_cow" not in alarms(daemon), "a copy would gain nothing without a mirror"
+    disks.run(f"{TO_MIRROR} {disks.point}")
     assert "no_cow" in alarms(daemon)
     daemon.terminate()
     remedy = block("disks", "--reflink=never").replace("/srv/files", str(disks.point))
@@ -114,6 +117,8 @@ def test_a_data_directory_that_inherited_the_attribute(disks):
     assert calls.of("fsync")
     assert not any(has_no_cow(data / name) for name in ("blobs", "blobs/00", "staging", "uploads", "sums"))
     disks.run(f"btrfs device add {disks.attach('b')} {disks.point}; chattr -C {disks.point}/data")
+    assert not list(check_copy_on_write(config))
+    disks.run(f"{TO_MIRROR} {disks.point}")
     assert [each.alarm for each in check_copy_on_write(config)] == ["no_cow"]
     disks.run(f"cd {disks.point}; cp -a --reflink=never data copy; rm -r data; mv copy data")
     assert not list(check_copy_on_write(config))

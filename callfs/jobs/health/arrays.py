@@ -70,11 +70,9 @@ def check_btrfs(state: Path) -> Finding:
             Code.ARRAY_DEGRADED, subject, f"degraded: {missing} of {len(devices)} devices missing", step
         )
     # A degraded mount creates unmirrored chunks. Even empty ones prevent a writable mount without their device.
-    used = [each for each in state.glob("allocation/*/*/total_bytes") if read_attribute(each) != "0"]
-    profiles = {each.parent.name for each in used}
-    mirrored = {each.parents[1].name for each in used if each.parent.name not in _UNMIRRORED_PROFILES}
+    profiles = _profiles(state, "*")
     partial = None
-    if mirrored & {"data", "mixed"} and profiles & _UNMIRRORED_PROFILES:
+    if has_redundant_data(state) and profiles & _UNMIRRORED_PROFILES:
         step = "run btrfs scrub, and then btrfs balance with -dconvert and -mconvert"
         partial = _degraded(Code.ARRAY_PARTLY_MIRRORED, subject, "some of its chunks are on only one device", step)
         if read_attribute(state / "exclusive_operation") != "balance":
@@ -92,6 +90,18 @@ def check_btrfs(state: Path) -> Finding:
     if profiles & _UNMIRRORED_PROFILES:
         return Finding(Code.ARRAY_NOT_MIRRORED, subject, f"{text}, but its data is not mirrored")
     return Finding(Code.OK, subject, text)
+
+
+def has_redundant_data(state: Path) -> bool | None:
+    """Return whether btrfs keeps any file data on several devices, or ``None`` if its state is not visible."""
+    profiles = _profiles(state, "data") | _profiles(state, "mixed")
+    return bool(profiles - _UNMIRRORED_PROFILES) if profiles else None
+
+
+def _profiles(state: Path, kind: str) -> set[str]:
+    """Return the profiles, such as ``raid1``, that the chunks of one kind use."""
+    sizes = state.glob(f"allocation/{kind}/*/total_bytes")
+    return {each.parent.name for each in sizes if read_attribute(each) != "0"}
 
 
 def _check_pool(pool: Path) -> Finding:

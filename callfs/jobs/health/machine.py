@@ -17,7 +17,7 @@ from cryptography import x509
 from callfs.config.schema import Config
 from callfs.errors import EMPTYING_DESTROYS
 from callfs.jobs.health.acme import AcmeState, check_acme
-from callfs.jobs.health.arrays import check_arrays
+from callfs.jobs.health.arrays import check_arrays, has_redundant_data
 from callfs.jobs.health.offsite import check_offsite
 from callfs.jobs.health.second_copy import check_second_copies
 from callfs.jobs.health.trial import check_trial
@@ -114,7 +114,9 @@ def check_copy_on_write(config: Config) -> Iterator[Finding]:
     for directory in sorted({*databases, *filter(None, [config.backend.localfs_root_path])}):
         if (btrfs := btrfs_of(directory)) is None:
             continue
-        if btrfs.devices > 1 and any(map(has_no_cow, _sample(directory))):
+        # Without a second copy, btrfs could not repair the files anyway. An invisible state may hide a mirror.
+        may_repair = btrfs.devices > 1 and has_redundant_data(Path("/sys/fs/btrfs", btrfs.uuid)) is not False
+        if may_repair and any(map(has_no_cow, _sample(directory))):
             yield Finding(
                 Code.BTRFS_NO_COW,
                 about(Kind.DIRECTORY_FILES, str(directory)),
