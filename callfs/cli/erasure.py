@@ -87,7 +87,7 @@ def _scan(client: DaemonClient, queue: bool) -> None:
     for path in lost:
         click.echo(f"lost: {path}: restore it from a backup or remove it")
     status = _wait_for_repairs(client) if queue else fetch_status(client)
-    findings = [f"Erasure-coded or waiting to be: {line}" for line in file_findings(status["coded_files"])]
+    findings = [f"Erasure-coded or waiting to be: {line}" for line in file_findings(status["coded_files"], status)]
     findings += gaps(status)
     record(findings=findings)
     for line in findings:

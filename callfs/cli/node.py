@@ -266,11 +266,11 @@ def forget_command(url: str | None, instance: str, force: bool) -> None:
 
 def _warn_of_shortfall(client: DaemonClient) -> None:
     try:
-        files = fetch_status(client)["files"]
+        status = fetch_status(client)
     except DaemonFailure as failure:
         click.echo(f"Warning: redundancy could not be assessed: {failure}", err=True)
         return
-    for line in file_findings(files):
+    for line in file_findings(status["files"], status):
         click.echo(f"Warning: {line}", err=True)
 
 

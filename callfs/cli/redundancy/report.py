@@ -46,9 +46,9 @@ def with_alarms(client: DaemonClient, status: Any) -> Any:
     return status | {"state": "degraded", "cluster_findings": alarms} if alarms else status
 
 
-def file_findings(counts: Mapping[str, int]) -> list[str]:
+def file_findings(counts: Mapping[str, int], status: Any) -> list[str]:
     """Return a line for each problem that some files have."""
-    return [each.text for each in check_files(counts)]
+    return [each.text for each in check_files(counts, status["nodes"])]
 
 
 def gaps(status: Any) -> list[str]:
@@ -58,7 +58,7 @@ def gaps(status: Any) -> list[str]:
 
 def all_findings(status: Any) -> list[str]:
     """Return a line for everything that keeps the status from being ``ok``."""
-    return [*file_findings(status["files"]), *status["cluster_findings"], *gaps(status)]
+    return [*file_findings(status["files"], status), *status["cluster_findings"], *gaps(status)]
 
 
 def render(status: Any, config: Config) -> list[str]:
@@ -76,7 +76,7 @@ def render(status: Any, config: Config) -> list[str]:
         f"{count_text(files[name], 'file')} {text}." for name, text in OTHER_CONDITIONS.items() if files[name]
     ]
     lines += [f"FINDING {line}" for line in all_findings(status)]
-    if file_findings(files):
+    if file_findings(files, status):
         lines.append("Run 'callfs redundancy list' for the paths, and 'callfs replication status' for the repairs.")
     if status["state"] == "ok":
         lines.append("No damage is known." if disk_count(status) == 1 else "Every file meets its target.")

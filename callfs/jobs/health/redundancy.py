@@ -96,8 +96,15 @@ _STEPS_WITH_BACKUP = {
 }
 
 
-def check_files(counts: Mapping[str, int]) -> list[Finding]:
-    """Return a finding for each problem that some files have."""
+def check_files(counts: Mapping[str, int], nodes: Iterable[Mapping[str, Any]]) -> list[Finding]:
+    """Return a finding for each problem that some files have, given the nodes of the same status."""
+    problems, states = FILE_PROBLEMS, {each["state"] for each in nodes}
+    if "checking" in states and "down" not in states:
+        step = "wait until callfs redundancy status shows no node as checking"
+        explanation = "a node is still checking its disk after its start"
+        problems = problems | {
+            "unreadable": problems["unreadable"]._replace(explanation=explanation, next_step=step)
+        }
     return [
         Finding(
             each.code,
@@ -106,7 +113,7 @@ def check_files(counts: Mapping[str, int]) -> list[Finding]:
             each.next_step,
             each.verdict,
         )
-        for condition, each in FILE_PROBLEMS.items()
+        for condition, each in problems.items()
         if (count := counts[condition])
     ]
 
@@ -119,7 +126,7 @@ def explain_files(status: Any) -> list[Finding]:
         steps.append(f"free up space on {full} or add a node")
     step = "; ".join([*steps, _REPAIR])
     variant = f"{'down' if is_down else 'up'}:{full}"
-    found, repaired = check_files(status["files"]), (Code.FILES_AT_RISK, Code.FILES_BELOW_TARGET)
+    found, repaired = check_files(status["files"], status["nodes"]), (Code.FILES_AT_RISK, Code.FILES_BELOW_TARGET)
     return [replace(each, next_step=step, variant=variant) if each.code in repaired else each for each in found]
 
 

@@ -32,7 +32,7 @@ def sample_problems() -> Iterator[Finding]:
     yield store.unreachable(Instance("pod", None, "http://c", last_seen_at=0), "silent")
     yield from (store.rejects_secret(node, "401"), store.check_clock(node, 9), store.check_responding(node, 0, NOW))
 
-    yield from redundancy.check_files(dict.fromkeys(redundancy.FILE_PROBLEMS, 1))
+    yield from redundancy.check_files(dict.fromkeys(redundancy.FILE_PROBLEMS, 1), ())
     files = dict.fromkeys(redundancy.FILE_PROBLEMS, 0) | {"at_risk": 2}
     for state, free in product(("up", "down"), (None, 0)):
         nodes = [{"instance_id": name, "state": "up", "free_bytes": free} for name in "ab"]
