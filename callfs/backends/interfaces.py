@@ -48,11 +48,13 @@ class BlobStat(msgspec.Struct, frozen=True):
 
     :param size: the size of the content, or :data:`IMPOSSIBLE_SIZE`.
     :param modified_at: the timestamp at which the content was written.
+    :param archive_class: the storage class, if a listing of the bucket shows that the blob is archived.
     """
 
     id: str
     size: int
     modified_at: int
+    archive_class: str = ""
 
 
 class IStagedBlob(Interface):
@@ -682,3 +684,11 @@ class BlobDamaged(PeerUnavailable):
 
     def __init__(self, message: str = "this copy of the content is damaged") -> None:
         super().__init__(message)
+
+
+class BlobArchived(PeerUnavailable):
+    """The bucket has moved a blob to a storage class that cannot be read. The blob is neither lost nor damaged."""
+
+    def __init__(self, storage_class: str) -> None:
+        super().__init__(f"the content is archived in the S3 storage class {storage_class} until it is restored")
+        self.storage_class = storage_class

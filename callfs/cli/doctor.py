@@ -33,6 +33,7 @@ from callfs.daemon.storage import build_shared_bucket
 from callfs.encryption.keys import Keyring
 from callfs.errors import CallFSError, StartupError
 from callfs.fs.thumbnails.decoder import sandbox_problem
+from callfs.jobs.health.conversion import check_conversion
 from callfs.jobs.health.encryption import check_encryption
 from callfs.jobs.health.machine import check_machine
 from callfs.jobs.health.store import (
@@ -96,6 +97,7 @@ def doctor() -> None:
         Finding(Code.CONFIGURATION_DOUBT, about(Kind.CONFIGURATION), text, is_advisory=True)
         for text in loaded.doubts
     )
+    show(check_conversion(loaded.path))
     show(check_machine(config, running_pid(config)))
     show(check_history_protection(config))
     show(check_host_keys(config))

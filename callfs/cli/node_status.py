@@ -5,6 +5,7 @@ from __future__ import annotations
 import secrets
 import time
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -17,9 +18,11 @@ from callfs.cli.status_report import fetch_report
 from callfs.client import CallFSError
 from callfs.config.schema import Config
 from callfs.jobs.health.backups import check_backups, check_scheduled_backup
+from callfs.jobs.health.conversion import check_conversion
 from callfs.jobs.health.last_backup import read_backups
 from callfs.jobs.health.machine import check_machine
 from callfs.jobs.health.redundancy import check_quorum
+from callfs.jobs.health.rejected_members import rejected
 from callfs.storage.finding_codes import Code, Kind, Verdict, about
 from callfs.storage.findings import Assessment, Finding
 
@@ -36,6 +39,8 @@ def explain_failure(config: Config, error: CallFSError) -> Finding:
             voters = [each["node_id"] for each in view["members"] if each["voter"]]
             if found := check_quorum(voters, {view["node_id"], *view["connected"]}, bool(view["leader_id"])):
                 return found[0]
+            if own := _rejection(config, view):
+                return own
     if running_pid(config) is None and config.backend.localfs_root_path is not None:
         step = "run systemctl start callfs and check journalctl -u callfs; callfs doctor checks the database"
         return Finding(
@@ -50,14 +55,24 @@ def explain_failure(config: Config, error: CallFSError) -> Finding:
     )
 
 
-def report_of_node(config: Config) -> dict[str, Any]:
+def _rejection(config: Config, view: Any) -> Finding | None:
+    """Ask the leader whether it rejects this node, which the node itself cannot know."""
+    urls = {each["node_id"]: each["api_endpoint"] for each in view["members"]}
+    if url := urls.get(view["leader_id"]):
+        peers = connect(config, url, PROBE_TIMEOUT_SECONDS).get("/v1/internal/raft/status")["peers"]
+        if any(each["node_id"] == view["node_id"] and each["other_disk"] for each in peers):
+            return rejected(view["node_id"], config.advertise_url)
+    return None
+
+
+def report_of_node(config: Config, config_file: Path | None) -> dict[str, Any]:
     """Return the daemon's report, or else check the machine."""
     try:
         with local_client(config, TIMEOUT_SECONDS) as client:
             return fetch_report(client)
     except CallFSError as error:
         found = [explain_failure(config, error), *check_machine(config, running_pid(config))]
-        found += check_scheduled_backup(config)
+        found += check_scheduled_backup(config) + check_conversion(config_file)
     node, now, root = (
         config.instance_discovery.instance_id,
         time.time_ns() // 1000,

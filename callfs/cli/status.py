@@ -91,10 +91,10 @@ def _of_server(server: str) -> dict[str, Any]:
 
 
 def _of_node() -> dict[str, Any]:
-    config = load_configuration(config_path(), warn=False).config
+    loaded = load_configuration(config_path(), warn=False)
     from callfs.cli.node_status import report_of_node
 
-    return report_of_node(config)
+    return report_of_node(loaded.config, loaded.path)
 
 
 def _report_failure(server: str, is_backup: bool) -> Attempts:

@@ -120,6 +120,7 @@ class ClusterMember:
             stall_reason=lambda: (
                 explain_non_membership(core, identity().cluster_id) if space.can_catch_up else _DISK_FULL
             ),
+            hears_leader=lambda: core.leader not in (None, node_id),
         )
         self._snapshot_sender = SnapshotSender(
             transport,

@@ -14,6 +14,10 @@ STALLED_TIMEOUT_SECONDS = 2.0
 """The read timeout on a node that cannot replicate. A write to a full disk is retried every second."""
 
 _NOT_CONFIRMED = "no majority of the metadata cluster confirmed this read in time"
+_LEADER_SILENT = (
+    "the metadata cluster has a leader, but it did not confirm this node's read in time; 'callfs cluster status' "
+    "shows whether it rejects this node"
+)
 
 
 class _Batch:
@@ -35,6 +39,7 @@ class PendingReads:
     :param wake: called when :meth:`take` has tokens to return.
     :param stall_reason: returns the reason this node currently cannot replicate, or ``None``. If there is one,
         reads time out early.
+    :param hears_leader: returns whether another node is leading, which shows that a majority exists.
     """
 
     def __init__(
@@ -44,7 +49,9 @@ class PendingReads:
         timeout_seconds: float,
         wake: Callable[[], None],
         stall_reason: Callable[[], str | None] = lambda: None,
+        hears_leader: Callable[[], bool] = lambda: False,
     ) -> None:
+        self._hears_leader = hears_leader
         self._monotonic = monotonic
         self._stall_reason = stall_reason
         self._timeout_seconds = timeout_seconds
@@ -123,17 +130,18 @@ class PendingReads:
         reason, limit_seconds = self._stall_reason(), self._timeout_seconds
         if reason is not None:
             limit_seconds = min(limit_seconds, STALLED_TIMEOUT_SECONDS)
+        reason = reason or (_LEADER_SILENT if self._hears_leader() else _NOT_CONFIRMED)
         oldest = self._monotonic() - limit_seconds
         if self._current_batch is not None and self._current_batch.started_at <= oldest:
             self._current_batch = None
         for batches in (self._due, self._failed):
             for batch in [each for each in batches if each.started_at <= oldest]:
                 batches.remove(batch)
-                _fail(batch, reason or _NOT_CONFIRMED)
+                _fail(batch, reason)
         for token, batch in list(self._in_flight.items()):
             if batch.started_at <= oldest:
                 del self._in_flight[token]
-                _fail(batch, reason or _NOT_CONFIRMED)
+                _fail(batch, reason)
 
     def close(self, reason: str) -> None:
         """Fail all pending reads, and reject future ones."""

@@ -22,6 +22,7 @@ from callfs.errors import CallFSError, MetadataUnavailable, PeerUnavailable
 from callfs.jobs.bucket.reports import BucketReport
 from callfs.jobs.health.acme import AcmeState
 from callfs.jobs.health.backups import check_scheduled_backup
+from callfs.jobs.health.conversion import check_conversion
 from callfs.jobs.health.encryption import check_encryption
 from callfs.jobs.health.eviction import ReadPolicy, check_eviction
 from callfs.jobs.health.inspector import LOCAL_SECONDS, Check, SecretRejected, SelfReport, run_checks
@@ -273,6 +274,7 @@ def _check_machine(loaded: LoadedConfig, acme: AcmeState | None) -> list[Finding
     return [
         *(warnings or [Finding(Code.OK, subject)]),
         *(Finding(Code.CONFIGURATION_DOUBT, subject, text, is_advisory=True) for text in loaded.doubts),
+        *check_conversion(loaded.path),
         *check_machine(loaded.config, os.getpid(), acme),
         *_foreign_files(data_directory_notice(loaded)),
     ]

@@ -9,6 +9,7 @@ from twisted.application.service import Service
 
 from callfs.daemon.bucket_checks import BucketChecks, NodeBucketReports
 from callfs.daemon.health import NodeReports
+from callfs.jobs.bucket.archived import ArchiveAlarm
 from callfs.jobs.clock import ClockWatch
 from callfs.jobs.departures import Departures
 from callfs.jobs.epoch_start import EpochStart
@@ -57,6 +58,7 @@ class Jobs:
     early_purge: EarlyPurge
     eraser: Eraser
     corruption_alarm: CorruptionAlarm
+    archive_alarm: ArchiveAlarm
 
 
 GetJobs = Callable[[], Jobs]

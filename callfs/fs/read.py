@@ -21,7 +21,14 @@ from callfs.runtime.transfer_memory import READER_BYTES, SMALL_BYTES, TRANSFER_B
 from callfs.storage.content.on_demand import OnDemandReader, opens_on_demand
 from callfs.storage.content.one_copy import intact_inline
 from callfs.storage.content.one_copy import open_copy as open_copy
-from callfs.storage.content.read import AllCopiesMissing, Unreadable, open_blob, report_unreadable, require_blob
+from callfs.storage.content.read import (
+    AllCopiesMissing,
+    Archived,
+    Unreadable,
+    open_blob,
+    report_unreadable,
+    require_blob,
+)
 from callfs.storage.content.stored_crc import crc_of
 from callfs.storage.placement.rules import backend_type
 
@@ -173,4 +180,6 @@ def _raise_unreadable(context: FileContext, inode: Inode, failure: Unreadable) -
     report_unreadable(context, inode.path, require_blob(inode), failure)
     if isinstance(failure, AllCopiesMissing):
         raise ContentLost(f"the content of {inode.path} is lost")
+    if isinstance(failure, Archived):
+        raise failure.error
     raise PeerUnavailable(f"the content of {inode.path} is temporarily unavailable")

@@ -8,7 +8,7 @@ from typing import Protocol
 import msgspec
 
 from callfs.raft.errors import Refusal
-from callfs.raft.membership import NO_MEMBERSHIP, Membership
+from callfs.raft.membership import NO_DISK, NO_MEMBERSHIP, Member, Membership
 from callfs.raft.messages import Count, Entry, EntryKind, Outgoing
 
 
@@ -268,6 +268,12 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     refused_conflicts: int
     membership: Membership
     peers: tuple[PeerStatus, ...]
+
+    @property
+    def rejected_members(self) -> list[Member]:
+        """The members whose disk does not count. All nodes know of a rollback; only the leader sees a new disk."""
+        seen = {peer.node_id for peer in self.peers if peer.other_disk}
+        return [each for each in self.membership.members if each.node_id in seen or each.disk_id == NO_DISK]
 
 
 def bootstrap_write(membership: Membership) -> Write:

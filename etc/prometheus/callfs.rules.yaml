@@ -44,6 +44,7 @@ groups:
         #   no_cow           A btrfs array cannot repair the node's files.
         #   notification     One of notifications.urls is invalid, or did not get the last message.
         #   rewind*          PostgreSQL or Redis has lost acknowledged commits.
+        #   s3_archived      The bucket has archived objects, which cannot be read until they are restored.
         #   s3_claim         The claim that detects a second database cannot be updated.
         #   s3_outage        S3 does not respond.
         #   s3_split         Nodes use two copies of the bucket.

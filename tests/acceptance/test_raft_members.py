@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from tests.acceptance.conftest import ROOMY_LIMITS, shown_on_failure
+from tests.support.advice import follows_advice
 from tests.support.cluster import instance_of
 from tests.support.daemon import Daemon, callfs, merged
 from tests.support.exports import large_export
@@ -138,6 +139,44 @@ def test_wiped(cluster: RaftCluster) -> None:
     assert cluster.leader(leader, victim).wait_ready()
     victim.client().stored(f"{home}/by-two", b"content")
     third.start()
+
+
+@follows_advice("callfs.jobs.health.rejected_members", "and join it again")
+def test_a_reverted_snapshot(cluster: RaftCluster, tmp_path: Path) -> None:
+    """Every node says that the running node must join again, and none that it is stopped or lacks a majority."""
+    leader = cluster.leader()
+    victim = next(node for node in cluster.others(leader) if node is not cluster.nodes[0])
+    name, snapshot = instance_of(victim), tmp_path / "snapshot"
+
+    def problems(node: Daemon) -> list[dict[str, Any]]:
+        done = callfs("status", "--json", "-c", str(node.config_path), folder=node.folder, timeout_seconds=90)
+        return [each for each in json.loads(done.stdout)["findings"] if each["needs_action"]]
+
+    victim.terminate()
+    shutil.copytree(cluster.raft_folder(victim), snapshot)
+    victim.start()
+    victim.client().stored(f"/{secrets.token_hex(6)}", b"content")
+    victim.kill()
+    shutil.rmtree(cluster.raft_folder(victim))
+    snapshot.rename(cluster.raft_folder(victim))
+    victim.launch()
+    eventually(
+        partial(is_advised, leader, f"callfs cluster remove {name}"), within_seconds=20, what="the rejection"
+    )
+    eventually(partial(is_advised, victim, "whether it rejects this node"), within_seconds=20, what="a failed read")
+    with ThreadPoolExecutor() as threads:
+        reports = list(threads.map(problems, cluster.nodes))
+    for found in reports:
+        assert [each["subject_name"] for each in found if each["code"] == "raft_member_rejected"] == [name]
+        assert not [each for each in found if (each["next_step"] or "").startswith("start")]
+
+    victim.terminate()
+    commanded(leader, "remove", name)
+    shutil.rmtree(cluster.raft_folder(victim))
+    victim.launch()
+    joined(cluster, victim, leader)
+    cluster.whole()
+    assert "raft_member_rejected" not in {each["code"] for each in problems(leader)}
 
 
 def test_new_node(cluster: RaftCluster, request: pytest.FixtureRequest) -> None:

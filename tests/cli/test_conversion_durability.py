@@ -3,8 +3,8 @@
 from contextlib import nullcontext
 from types import SimpleNamespace
 
-from callfs.cli.cluster.node_files import conversion_record
 from callfs.cli.cluster_init import conversion
+from callfs.jobs.health.conversion import check_conversion, conversion_record
 from tests.support.disk_calls import DiskCalls
 
 DURABLE = ["fsync", "rename", "fsync"]
@@ -50,3 +50,12 @@ def test_the_scope_of_the_backup_is_durable(tmp_path, monkeypatch):
     with DiskCalls(tmp_path) as calls:
         conversion.backups.cover_cluster()
     assert kinds(calls) == DURABLE
+
+
+def test_only_a_conversion_that_has_stopped_is_a_finding(tmp_path):
+    path = tmp_path / "config.yaml"
+    assert check_conversion(path) == []
+    with conversion._locked(tmp_path):
+        conversion_record(path).touch()
+        assert check_conversion(path) == []
+    assert [each.needs_action for each in check_conversion(path)] == [True]

@@ -10,6 +10,7 @@ import yaml
 
 from tests.manual.test_setup import SELF_SIGNED, SETUP, fail, occupy, on_first, write_pair
 from tests.manual.test_stores import start_s3
+from tests.support.advice import follows_advice
 from tests.support.machine import CONFIG
 from tests.support.manual import block
 from tests.support.pebble import Pebble
@@ -151,6 +152,7 @@ def test_refusals_change_nothing(first):
     assert first.run(f"rmdir /var/lib/callfs/raft; {state}") == before
 
 
+@follows_advice("callfs.jobs.health.conversion", "--convert again")
 def test_failures_behind_a_proxy_lose_nothing(first, new_machine):
     first.run(f"{SETUP} --behind-proxy --no-backup; {WRITE}")
     before, command = first.run(FILES), f"{CONVERT} --no-backup --address 10.0.0.1"
@@ -168,11 +170,13 @@ def test_failures_behind_a_proxy_lose_nothing(first, new_machine):
     serve = "systemctl start callfs; echo new node | callfs put - /later; kill -TERM $PPID; exit 1"
     fail(first, f"{on_first(first, 'start', serve)} {command}", 1, "so it stays")
     first.wait_ready()
+    fail(first, "callfs status", 1, "run callfs cluster init --convert again")
     first.run(f"systemctl stop callfs; cp {CONFIG} converted; cp {CONFIG}.single-node {CONFIG}")
     fail(first, command, 1, "Put the converted configuration back")
     join = join_command(first.run(f"cp converted {CONFIG}; {command}"))
     assert join.endswith("https://10.0.0.1:8444")
     assert first.run("callfs cat /late; callfs cat /later") == "old server\nnew node\n"
+    assert "--convert" not in first.run("callfs status || true")
 
     body = json.dumps({"token": join.split()[0].partition("=")[2]})
     assert "needs HTTPS" in first.run(f"curl -sS -d '{body}' http://127.0.0.1:8443/v1/internal/raft/enroll")

@@ -12,6 +12,7 @@ from twisted.python.threadpool import ThreadPool
 from zope.interface import implementer
 
 from callfs.backends.interfaces import (
+    BlobArchived,
     BlobMissing,
     BlobStat,
     CommittedBlob,
@@ -28,7 +29,7 @@ from callfs.backends.localfs.disk import no_space_error
 from callfs.backends.localfs.labels import Label
 from callfs.backends.s3.bucket_identity import ReferencesBlobs, S3Identity
 from callfs.backends.s3.client import S3Client
-from callfs.backends.s3.errors import Cause, S3Fault, S3ReadOnly, S3Refusal, advice
+from callfs.backends.s3.errors import ARCHIVE_CLASSES, Cause, S3Fault, S3ReadOnly, S3Refusal, advice
 from callfs.backends.s3.labels import ObjectLabel, parse_label
 from callfs.backends.s3.multipart_requests import S3Copier, S3Multipart
 from callfs.backends.s3.objects import LIST_PAGE_SIZE, OpenObject, S3Objects
@@ -73,6 +74,8 @@ def translate_write_error(error: S3Fault, settings: S3Settings, operation: str, 
     _log_error(error, settings, operation, blob_id)
     if isinstance(error, S3Refusal) and error.cause is Cause.FULL:
         return no_space_error()
+    if archived := _as_archived(error):  # the source of a copy
+        return archived
     # MinIO discards multipart uploads when its disk is full, so a new upload may succeed.
     if error.is_transient or (isinstance(error, S3Refusal) and error.code == "NoSuchUpload"):
         return PeerUnavailable("The storage for this content is temporarily unavailable.")
@@ -82,7 +85,13 @@ def translate_write_error(error: S3Fault, settings: S3Settings, operation: str, 
 def translate_read_error(error: S3Fault, settings: S3Settings, operation: str, blob_id: str) -> CallFSError:
     """Log a failed read, and return the ``PeerUnavailable`` error to raise to the caller."""
     _log_error(error, settings, operation, blob_id)
-    return PeerUnavailable("The content is temporarily unreadable.")
+    return _as_archived(error) or PeerUnavailable("The content is temporarily unreadable.")
+
+
+def _as_archived(error: S3Fault) -> BlobArchived | None:
+    if isinstance(error, S3Refusal) and error.cause is Cause.ARCHIVED:
+        return BlobArchived(error.storage_class or "GLACIER or a similar one")
+    return None
 
 
 def _log_error(error: S3Fault, settings: S3Settings, operation: str, blob_id: str) -> None:
@@ -115,6 +124,7 @@ class S3Backend:
     :ivar location: the bucket, prefix and endpoint.
     :ivar client: the client that sends all requests.
     :ivar staged_elsewhere: returns the IDs of the blobs that other processes of this node are writing.
+    :ivar on_archived: called with the ID and the storage class of an archived blob that could not be opened.
     """
 
     name = "s3"
@@ -163,6 +173,7 @@ class S3Backend:
         self._claim = SharedObject(self._objects, self._keys.claim)
         self._readers: set[S3BlobReader] = set()
         self.staged_elsewhere: Callable[[], Deferred[Collection[str]]] = lambda: succeed(())
+        self.on_archived: Callable[[str, str], None] = lambda _blob_id, _storage_class: None
 
     @returns_deferred
     async def verify_or_claim(
@@ -546,8 +557,12 @@ class S3Backend:
         except S3Fault as error:
             if isinstance(error, S3Refusal) and error.is_missing:
                 raise BlobMissing(blob_id) from error
-            raise translate_read_error(error, self._settings, operation, blob_id) from error
+            translated = translate_read_error(error, self._settings, operation, blob_id)
+            if isinstance(translated, BlobArchived):
+                self.on_archived(blob_id, translated.storage_class)
+            raise translated from error
 
 
 def _stat(blob_id: str, found: ListedObject) -> BlobStat:
-    return BlobStat(id=blob_id, size=found.size, modified_at=found.modified_at)
+    archive_class = found.storage_class if found.storage_class in ARCHIVE_CLASSES else ""
+    return BlobStat(id=blob_id, size=found.size, modified_at=found.modified_at, archive_class=archive_class)

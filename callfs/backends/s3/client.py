@@ -255,6 +255,7 @@ class S3Client:
             (error.region if error else "") or headers.get("x-amz-bucket-region", ""),
             self._skew_seconds(headers.get("date", "")),
             _retry_after_seconds(headers.get("retry-after", "")),
+            error.storage_class if error else "",
         )
 
     def _skew_seconds(self, date: str) -> float:

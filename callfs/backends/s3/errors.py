@@ -54,6 +54,7 @@ class Cause(enum.Enum):
     ACL = "acl"
     ENCRYPTION = "encryption"
     UNSUPPORTED = "unsupported"
+    ARCHIVED = "archived"
 
 
 CAUSES: Mapping[str, Cause] = {
@@ -89,7 +90,11 @@ CAUSES: Mapping[str, Cause] = {
     "AccessControlListNotSupported": Cause.ACL,
     "InvalidEncryptionAlgorithmError": Cause.ENCRYPTION,
     "NotImplemented": Cause.UNSUPPORTED,
+    "InvalidObjectState": Cause.ARCHIVED,
 }
+
+ARCHIVE_CLASSES = frozenset({"GLACIER", "DEEP_ARCHIVE"})
+"""The storage classes whose objects must be restored before a read."""
 
 _STATUS_CODES: Mapping[int, str] = {
     301: "PermanentRedirect",
@@ -141,6 +146,10 @@ ADVICE: Mapping[Cause, str] = {
     Cause.UNSUPPORTED: (
         "The server does not support a requested feature. If it has no server-side encryption (MinIO without a "
         'KMS), set backend.s3_server_side_encryption to "" (empty).'
+    ),
+    Cause.ARCHIVED: (
+        "An object is archived. Remove the bucket's rule that archives objects, restore them, and copy each onto "
+        "itself with the storage class STANDARD."
     ),
 }
 
@@ -225,6 +234,7 @@ class S3Refusal(S3Fault):
     :param region: the bucket's region, if S3 reported it.
     :param skew_seconds: how far this machine's clock is ahead of the server's.
     :param retry_after_seconds: the retry delay that the server requested.
+    :param storage_class: the class of an archived object, if S3 reported it.
     """
 
     def __init__(
@@ -236,6 +246,7 @@ class S3Refusal(S3Fault):
         region: str = "",
         skew_seconds: float = 0.0,
         retry_after_seconds: float = 0.0,
+        storage_class: str = "",
     ) -> None:
         self.operation = operation
         self.status = status
@@ -243,6 +254,7 @@ class S3Refusal(S3Fault):
         self.region = region
         self.skew_seconds = skew_seconds
         self.retry_after_seconds = retry_after_seconds
+        self.storage_class = storage_class
         self.message = message
         super().__init__(f"{operation}: {status} {self.code}" + (f": {message}" if message else ""))
 

@@ -28,6 +28,7 @@ class S3ErrorBody:
     code: str
     message: str
     region: str
+    storage_class: str = ""
 
 
 @dataclass(frozen=True)
@@ -41,6 +42,7 @@ class ListedObject:
     key: str
     size: int
     modified_at: int
+    storage_class: str = ""
 
 
 @dataclass(frozen=True)
@@ -128,7 +130,9 @@ def parse_error(body: bytes) -> S3ErrorBody | None:
         return None
     if root.tag != "Error":
         return None
-    return S3ErrorBody(*(_text(root, tag)[:_MAX_LOGGED_CHARACTERS] for tag in ("Code", "Message", "Region")))
+    return S3ErrorBody(
+        *(_text(root, tag)[:_MAX_LOGGED_CHARACTERS] for tag in ("Code", "Message", "Region", "StorageClass"))
+    )
 
 
 def page_text(page: bytes) -> str:
@@ -147,7 +151,12 @@ def parse_objects(body: bytes) -> ObjectPage:
     decode = _decoder(root)
     return ObjectPage(
         [
-            ListedObject(decode(_required_text(item, "Key")), _number(item, "Size"), _time(item, "LastModified"))
+            ListedObject(
+                decode(_required_text(item, "Key")),
+                _number(item, "Size"),
+                _time(item, "LastModified"),
+                _text(item, "StorageClass"),
+            )
             for item in root.iter("Contents")
         ],
         _text(root, "IsTruncated") == "true",

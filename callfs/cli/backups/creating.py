@@ -42,7 +42,6 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.offline.backup import space
 from callfs.offline.backup.cluster import ClusterBackup
 from callfs.offline.backup.node import BackupBuilder
-from callfs.offline.backup.unfinished import UnfinishedBackup
 from callfs.offline.generation import (
     CLUSTER,
     UNFINISHED,
@@ -74,7 +73,7 @@ class _Created:
     """
 
     generation: Path
-    builder: UnfinishedBackup
+    builder: BackupBuilder | ClusterBackup
     lost: set[str]
 
 
@@ -156,6 +155,9 @@ def _shortfall(
 ) -> CommandFailed | None:
     """Return the error for a backup that lacks something."""
     if created.lost:
+        classes = [each for path, each in created.builder.archived.items() if path in created.lost]
+        if len(classes) == len(created.lost):
+            return _archived(classes)
         return _incomplete(len(created.lost), is_cluster, removed)
     if (cause := created.builder.settings_error) is not None:
         return CommandFailed(f"the files were backed up, but not the settings: {format_error(cause)}")
@@ -165,6 +167,14 @@ def _shortfall(
             f"collection: {format_error(hold_error)}. Fix that, or add --include-s3"
         )
     return None
+
+
+def _archived(classes: list[str]) -> BackupFailed:
+    reason = (
+        f"the content of {count_text(len(classes), 'file')} is archived in the S3 storage class "
+        f"{' or '.join(sorted(set(classes)))}. Everything else was backed up"
+    )
+    return BackupFailed("archived", reason, "restore those objects in the bucket, and run the backup again")
 
 
 def _incomplete(count: int, is_cluster: bool, removed: int) -> BackupFailed:
@@ -239,7 +249,11 @@ async def _back_up_node(
 
     def collect_from_bucket() -> None:
         with ExitStack() as stack:
-            builder.collect_from_bucket(Services(config, reactor, pool, stack, order.keys))
+            builder.collect_from_bucket(services := Services(config, reactor, pool, stack, order.keys))
+        for path, content in builder.lost:
+            for piece in content.stored_blobs():
+                if piece.id in services.archived:
+                    builder.archived[path] = services.archived[piece.id]
 
     try:
         await in_thread(builder.prefetch)

@@ -77,7 +77,7 @@ def report_node(builder: BackupBuilder, generation: Path) -> None:
     for path, blob in builder.lost:
         is_rescued = blob.id in builder.rescued
         state = "intact copy kept from an earlier backup" if is_rescued else tree.describe_loss(blob.id)
-        click.echo(f"{state}: {path}", err=True)
+        click.echo(f"{_archived(builder, path) or state}: {path}", err=True)
 
 
 def report_cluster(builder: ClusterBackup, generation: Path) -> None:
@@ -94,7 +94,11 @@ def report_cluster(builder: ClusterBackup, generation: Path) -> None:
     for path, placement in dict.fromkeys(builder.damaged):
         click.echo(f"Warning: a copy or shard on {name(placement)} is missing or damaged: {path}", err=True)
     for path in sorted(set(builder.lost) - set(builder.inventory.damaged)):
-        click.echo(f"missing: {path}", err=True)
+        click.echo(f"{_archived(builder, path) or 'missing'}: {path}", err=True)
+
+
+def _archived(builder: BackupBuilder | ClusterBackup, path: str) -> str:
+    return f"archived in {builder.archived[path]}" if path in builder.archived else ""
 
 
 def report_exposures(directory: Path, keys: Keyring) -> None:

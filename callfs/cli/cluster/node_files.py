@@ -35,6 +35,7 @@ from callfs.config.rules import rule_problems
 from callfs.config.schema import Config
 from callfs.config.shared import PUBLIC_KEYS, SHARED_KEYS
 from callfs.config.sources import ConfigurationError, Origin
+from callfs.jobs.health.conversion import conversion_record
 from callfs.runtime.certificates import (
     LOOPBACK_NAMES,
     CertificateAuthority,
@@ -49,11 +50,6 @@ Tree = dict[str, Any]
 
 _HEADER = "# A node of a CallFS cluster. All other settings use their defaults; 'callfs config show' lists them.\n"
 _PLAIN_KEY = re.compile(r"(?!(true|false|null|yes|no|on|off)$)[a-z][a-z0-9_]+")
-
-
-def conversion_record(config_file: Path) -> Path:
-    """Return the file that exists from the first change of ``init --convert`` until it is finished or undone."""
-    return config_file.with_name(".unfinished-conversion")
 
 
 class NodeFiles:

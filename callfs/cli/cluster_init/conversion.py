@@ -2,7 +2,7 @@
 ``callfs cluster init --convert``: turns the installed server into the first node of a cluster.
 
 The content stays where it is. The metadata is copied to Raft, and one rename then switches the configuration. The
-record of :func:`callfs.cli.cluster.node_files.conversion_record` tells a later run that the new files are ours:
+record of :func:`callfs.jobs.health.conversion.conversion_record` tells a later run that the new files are ours:
 
 - Before the switch, the old server may have run again, so that run discards the copy and starts over.
 - After the switch, it starts the node and finishes.
@@ -33,7 +33,6 @@ from callfs.cli.cluster.failure import SetupFailed
 from callfs.cli.cluster.identity import NodeOptions, beside_listener, only_address
 from callfs.cli.cluster.node_files import (
     certificate_files,
-    conversion_record,
     locked_data_directory,
     member_settings,
     ownership_model,
@@ -48,6 +47,7 @@ from callfs.cli.setup.offsite import is_deferred
 from callfs.cli.setup.systemd import SERVICE, Unit, read_unit, recent_log, systemctl
 from callfs.config.loader import load
 from callfs.config.schema import Config
+from callfs.jobs.health.conversion import conversion_record
 from callfs.offline.reporting import CommandFailed
 from callfs.offline.store_files import is_made_by_init
 from callfs.runtime.certificates import CertificateAuthority

@@ -14,7 +14,7 @@ import click
 from twisted.internet.threads import blockingCallFromThread
 from twisted.python.threadpool import ThreadPool
 
-from callfs.backends.interfaces import BlobMissing, IBlobBackend, IBlobReader, IPeers
+from callfs.backends.interfaces import BlobArchived, BlobMissing, IBlobBackend, IBlobReader, IPeers
 from callfs.backends.peer.tls import UnusableCertificates
 from callfs.cli.store_job import describe_local_copy
 from callfs.config.schema import Config
@@ -39,9 +39,14 @@ _PAUSE_SECONDS = 60
 
 
 class Services:
-    """The clients of a configuration. The methods raise ``OSError``, and several threads may call them."""
+    """
+    The clients of a configuration. The methods raise ``OSError``, and several threads may call them.
+
+    :ivar archived: the storage class of each blob that could not be opened because it is archived, by ID.
+    """
 
     def __init__(self, config: Config, reactor: Any, pool: ThreadPool, stack: ExitStack, keys: Keyring) -> None:
+        self.archived: dict[str, str] = {}
         self._config = config
         self._reactor = reactor
         self._pool = pool
@@ -107,6 +112,9 @@ class Services:
                 backend = await self._peers.blobs(placement.instance_id)
             assert backend is not None
             reader = await backend.open(blob.id)
+        except BlobArchived as error:  # the bucket works, and its other objects must not be skipped
+            self.archived[blob.id] = error.storage_class
+            raise
         except PeerUnavailable:
             self._failures[placement] += 1
             if self._failures[placement] >= _MAX_FAILURES:

@@ -107,6 +107,8 @@ def build_adapters(config: Config, runtime: Runtime, failed: Callable[[str], Non
         keys=keyring,
         part_memory=runtime.part_memory,
     )
+    if bucket is not None:
+        bucket.bucket.on_archived = lambda *found: jobs().archive_alarm.report(*found)
 
     raw_store, membership = _build_raw_store(config, runtime, keyring, internal_secrets, failed, jobs)
     store = guarded_store(

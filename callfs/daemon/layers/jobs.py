@@ -24,6 +24,7 @@ from callfs.daemon.space import build_early_purge, build_early_tiering
 from callfs.daemon.storage import (
     SharedBucket,
 )
+from callfs.jobs.bucket.archived import ArchiveAlarm
 from callfs.jobs.bucket.location import UnconfiguredBucketWatch
 from callfs.jobs.charges import ChargeJob
 from callfs.jobs.clock import ClockWatch
@@ -154,6 +155,7 @@ def build_jobs(
         early_purge=early_purge,
         eraser=eraser,
         corruption_alarm=CorruptionAlarm(storage),
+        archive_alarm=ArchiveAlarm(storage),
     )
 
 

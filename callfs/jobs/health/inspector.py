@@ -23,6 +23,7 @@ from twisted.internet.interfaces import IReactorTime
 from callfs.cluster.interfaces import ClusterStatus
 from callfs.config.schema import IntegrityConfig
 from callfs.errors import CallFSError, PeerUnavailable
+from callfs.jobs.bucket.archived import ARCHIVED
 from callfs.jobs.bucket.claim import check_second_database
 from callfs.jobs.bucket.location import with_copy_advice
 from callfs.jobs.health import redundancy
@@ -35,6 +36,7 @@ from callfs.jobs.health.levels import check_levels
 from callfs.jobs.health.overload import TooManyConnections, refuses_connections
 from callfs.jobs.health.planned import excuse_catch_up, excuse_stop
 from callfs.jobs.health.refusals import check_refusals
+from callfs.jobs.health.rejected_members import explain_rejected
 from callfs.jobs.health.store import (
     RetentionWatch,
     check_heartbeat,
@@ -266,6 +268,9 @@ class Inspector:
         ]
         found = await run_checks(checks, _CLUSTER_SECONDS, context.clock)
         found = await run_checks([(about(Kind.RAFT), self._check_quorum())], LOCAL_SECONDS, context.clock) + found
+        if (status := self._raft_status()) is not None:
+            down = () if seen.survey is None else seen.survey.cluster.down(seen.survey.cluster.nodes)
+            found = explain_rejected(found, status.raft, seen.nodes or {}, down)
         found += self.check_notifications()
         if (sweep := seen.sweep_alarm) is not None:  # it belongs to no node, so that a takeover does not resolve it
             found = [*(each for each in found if each.alarm != sweep.alarm), sweep]
@@ -368,6 +373,7 @@ class Inspector:
         found += await check_rewind(context.metadata, S3_BACKEND in context.backends)
         if S3_BACKEND in context.backends:
             found += await check_second_database(context.metadata)
+            found += await read_alarm(context, ARCHIVED)
         if context.metadata.may_rewind:
             found += await check_levels(context.metadata)
         if context.maintenance.is_contested:

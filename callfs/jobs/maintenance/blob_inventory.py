@@ -8,6 +8,7 @@ temporary database, and each page of the backend's listing removes the entries t
 from __future__ import annotations
 
 import sqlite3
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 
@@ -26,9 +27,11 @@ class Inventory:
     inventory spills to a temporary file, at about 45 bytes per blob.
 
     :param cache_kib: the memory to use, in KiB.
+    :ivar archived: the number of seen blobs in each of the bucket's archive classes.
     """
 
     def __init__(self, cache_kib: int = CACHE_KIB) -> None:
+        self.archived = Counter[str]()
         self._unseen = 0
         # An empty name opens a temporary SQLite database. It stays in memory while small and is deleted with the
         # process.
@@ -58,9 +61,15 @@ class Inventory:
         :return: the number of listed blobs that were expected.
         :raises callfs.errors.InsufficientStorage: there is no space for temporary files.
         """
-        matched = self._execute_many(
-            "DELETE FROM awaited WHERE id = ? AND size = ?", [(b.id, b.size) for b in listed]
-        )
+        by_class: dict[str, list[tuple[str, int]]] = {}
+        for blob in listed:
+            by_class.setdefault(blob.archive_class, []).append((blob.id, blob.size))
+        matched = 0
+        for archive_class, rows in by_class.items():
+            count = self._execute_many("DELETE FROM awaited WHERE id = ? AND size = ?", rows)
+            matched += count
+            if archive_class and count:
+                self.archived[archive_class] += count
         self._unseen -= matched
         return matched
 

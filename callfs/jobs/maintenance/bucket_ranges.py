@@ -79,6 +79,7 @@ class InventoryProgress(msgspec.Struct, frozen=True):
     :param deferred: the starts of the ranges that are mostly missing. They are marked last, if the totals show that
         the bucket is the right one.
     :param request: the last scrub request before the latest pass.
+    :param archived: the number of referenced blobs in each archive class, in the ranges of the latest pass.
     """
 
     began_at: int = 0
@@ -90,6 +91,7 @@ class InventoryProgress(msgspec.Struct, frozen=True):
     missing: int = 0
     deferred: tuple[str, ...] = ()
     request: int = 0
+    archived: dict[str, int] = {}
 
     @property
     def is_large(self) -> bool:

@@ -6,6 +6,7 @@ If there are several ranges, it also finds the old orphans, which the sweep then
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from contextlib import closing
 
@@ -13,6 +14,7 @@ from msgspec.structs import replace
 from twisted.logger import Logger
 
 from callfs.ids import upload_prefix
+from callfs.jobs.bucket.archived import update_archive_alarm
 from callfs.jobs.bucket.location import note_complete
 from callfs.jobs.maintenance import bucket_ranges
 from callfs.jobs.maintenance.blob_inventory import Inventory
@@ -127,6 +129,7 @@ class BucketInventory:
             counted = Census(found.before_at, found.examined, found.orphaned_upload_count)
             progress, orphans = replace(progress, counted=counted), found.candidates
         missing = len(inventory)
+        progress = replace(progress, archived=dict(inventory.archived + Counter(progress.archived)))
         if not _is_implausible(missing, expected):
             await mark_missing(context, _BUCKET, inventory, self._should_stop)
         elif await confirm_any(context, _BUCKET, inventory, self._should_stop):
@@ -145,6 +148,7 @@ class BucketInventory:
             await _report_wrong_bucket(self._context, progress.missing, progress.expected)
         else:
             return progress
+        await update_archive_alarm(self._context, progress.archived)
         census = progress.counted if progress.ranges > 1 else None
         return InventoryProgress(progress.began_at, census=census, request=progress.request)
 

@@ -171,7 +171,7 @@ async def _quorum(context: StorageContext, cluster: Cluster, status: ClusterStat
     """Match voters with instances. ``raft.node_id`` may differ from the instance ID, but the URL is the same."""
     by_url = {each.api_endpoint: each.id for each in await context.metadata.instances()}
     raft, voters = status.raft, {}
-    connected = {raft.node_id, *status.connected} - {peer.node_id for peer in raft.peers if peer.other_disk}
+    connected = {raft.node_id, *status.connected} - {each.node_id for each in raft.rejected_members}
     for member in raft.membership.members:
         node = member.node_id
         if node not in cluster.nodes:

@@ -19,7 +19,7 @@ from pathlib import Path
 from twisted.internet.defer import DeferredLock
 from twisted.internet.task import LoopingCall
 
-from callfs.backends.interfaces import BlobDamaged, BlobMissing
+from callfs.backends.interfaces import BlobArchived, BlobDamaged, BlobMissing
 from callfs.errors import CallFSError, ContentLost
 from callfs.jobs.backup_lease import BACKUP_LEASES, RENEW_SECONDS, release_lease, renew_lease
 from callfs.metadata.storage.stored import damaged_ids
@@ -51,6 +51,7 @@ class ClusterBackup(UnfinishedBackup):
     :ivar shares_node_backup: whether blobs may be linked from this node's own backup. That backup must not be
         linked to the data directory.
     :ivar lost: the paths of the files whose content is not in the backup.
+    :ivar archived: the storage class of each file with an archived copy or shard, by path.
     :ivar damaged: the paths and locations of the copies and shards that are marked as damaged or proved to be.
     :ivar unreachable: the locations that did not respond.
     """
@@ -62,6 +63,7 @@ class ClusterBackup(UnfinishedBackup):
         self.includes_s3 = includes_s3
         self.shares_node_backup = False
         self.lost: list[str] = []
+        self.archived: dict[str, str] = {}
         self.damaged: list[tuple[str, Placement]] = []
         self.unreachable: set[Placement] = set()
         self._replaced: set[str] = set()
@@ -243,6 +245,9 @@ class ClusterBackup(UnfinishedBackup):
                     return True
         except (BlobMissing, BlobDamaged, ContentLost):
             pass
+        except BlobArchived as error:
+            self.archived[path] = error.storage_class
+            return False
         except CallFSError:
             self.unreachable.add(blob.placement)
             return False

@@ -36,6 +36,7 @@ class BackupBuilder(UnfinishedBackup):
     :param root: the data directory, or ``None`` on a node without a local disk.
     :param instance_id: this node's ID.
     :ivar lost: the blobs that are missing or damaged on the node's disk or in the bucket.
+    :ivar archived: the storage class of each of their files that is only archived, by path.
     :ivar rescued: the IDs of those blobs that were taken from earlier backups instead.
     :ivar replaced: the paths of files that are damaged in the previous backup, and were copied again.
     """
@@ -43,6 +44,7 @@ class BackupBuilder(UnfinishedBackup):
     def __init__(self, directory: Path, root: Path | None, instance_id: str) -> None:
         super().__init__(directory, root, instance_id)
         self.lost: list[FileBlob] = []
+        self.archived: dict[str, str] = {}
         self.rescued: set[str] = set()
         self.replaced: list[str] = []
 

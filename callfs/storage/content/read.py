@@ -6,7 +6,7 @@ from collections.abc import Collection
 
 from twisted.logger import Logger
 
-from callfs.backends.interfaces import BlobDamaged, BlobMissing, IBlobReader
+from callfs.backends.interfaces import BlobArchived, BlobDamaged, BlobMissing, IBlobReader
 from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import NotAFile, PeerUnavailable
 from callfs.metadata.storage.layout import location_of
@@ -35,6 +35,14 @@ class AllCopiesMissing(Unreadable):
 
     def __init__(self) -> None:
         super().__init__("the content is lost: every copy is missing or damaged")
+
+
+class Archived(Unreadable):
+    """No copy is readable, and the one in the bucket is archived."""
+
+    def __init__(self, error: BlobArchived) -> None:
+        super().__init__(error.message)
+        self.error = error
 
 
 def readable_copies(context: StorageContext, blob: BlobRef) -> tuple[BlobRef, ...]:
@@ -74,11 +82,15 @@ async def open_blob(
     except (BlobMissing, BlobDamaged):
         raise AllCopiesMissing from None
     except PeerUnavailable as error:
-        raise Unreadable(error.message) from None
+        raise _unreadable(error) from None
     except NoCopy as failure:
         if failure.is_lost:
             raise AllCopiesMissing from None
-        raise (Unreadable() if failure.unavailable is None else Unreadable(failure.unavailable.message)) from None
+        raise (Unreadable() if failure.unavailable is None else _unreadable(failure.unavailable)) from None
+
+
+def _unreadable(error: PeerUnavailable) -> Unreadable:
+    return Archived(error) if isinstance(error, BlobArchived) else Unreadable(error.message)
 
 
 def _is_chunked(blob: BlobRef) -> bool:

@@ -150,7 +150,8 @@ class StripeReader:
         if sum(source.health not in lost for source in self._sources) < self._placement.data_shards:
             self._access.on_lost()
             return ContentLost("the file's content is lost: too many shards are missing or damaged")
-        return InsufficientShards("too few of the file's shards are currently readable")
+        causes = dict.fromkeys(f"; {each.archived.message}" for each in self._sources if each.archived)
+        return InsufficientShards(f"too few of the file's shards are currently readable{''.join(causes)}")
 
 
 @implementer(ILazyReader, ISuspendableReader)

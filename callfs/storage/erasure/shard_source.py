@@ -6,7 +6,7 @@ import enum
 
 from twisted.internet.defer import Deferred
 
-from callfs.backends.interfaces import BlobDamaged, BlobMissing, IBlobReader
+from callfs.backends.interfaces import BlobArchived, BlobDamaged, BlobMissing, IBlobReader
 from callfs.errors import PeerUnavailable
 from callfs.model import Shard
 from callfs.runtime.deferreds import returns_deferred
@@ -44,6 +44,8 @@ class ShardSource:
     ) -> None:
         self.shard = shard
         self.health = ShardHealth.GOOD
+        self.archived: BlobArchived | None = None
+        """The error of the last failed read, if the bucket has archived the shard."""
         self._storage = storage
         self._jobs = jobs
         self._stripes = stripes
@@ -65,7 +67,8 @@ class ShardSource:
             raise self._mark_failed(ShardHealth.MISSING) from None
         except BlobDamaged:
             raise self._mark_failed(ShardHealth.DAMAGED) from None
-        except PeerUnavailable:
+        except PeerUnavailable as error:
+            self.archived = error if isinstance(error, BlobArchived) else None
             raise self._mark_failed(ShardHealth.UNREACHABLE) from None
         if len(chunk) == length and await self._is_intact(chunk, stripe):
             return chunk

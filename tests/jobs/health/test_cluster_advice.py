@@ -48,7 +48,9 @@ class AdviceCase(NodesCase):
         up = set(self.voters) - self.network.down
         members = [SimpleNamespace(node_id=each, voter=True, api_endpoint="") for each in self.voters]
         leader = NODE if 2 * len(up) > len(members) else None
-        raft = SimpleNamespace(node_id=NODE, leader=leader, peers=(), membership=SimpleNamespace(members=members))
+        raft = SimpleNamespace(
+            node_id=NODE, leader=leader, rejected_members=(), membership=SimpleNamespace(members=members)
+        )
         return SimpleNamespace(raft=raft, connected=up)
 
     async def assess(self):
@@ -91,6 +93,17 @@ class TestAdvice(AdviceCase):
         self.network.down = {SECOND, THIRD}
         await self.advises("start or reconnect", "--condition unreadable")
         self.network.down = set()
+        await self.reconcile()
+        await self.has_ended()
+
+    @follows_advice("callfs.jobs.health.redundancy", "shows no node as checking")
+    async def test_a_node_that_is_checking_its_disk(self):
+        await self.set_policy("/docs", survive=0)
+        await self.write_twice("/docs/single")
+        await self.heartbeat(SECOND, report=NodeReport(is_checked=False))
+        await self.advises("shows no node as checking")
+        assert not [each for each in (await self.assess()).findings if "that are down" in each.line]
+        await self.heartbeat(SECOND, report=NodeReport())
         await self.reconcile()
         await self.has_ended()
 
