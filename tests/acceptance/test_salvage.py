@@ -354,7 +354,8 @@ def test_a_rebuild_keeps_the_history_on(damaged):
     node.fsck("--rebuild-metadata")
     after = Snapshot(node.database)
     assert (own_history(after.inodes["/"]).keep, after.inodes["/closed"].owner) == (7 * 86_400, "root")
-    assert {user for user, _ in after.ways_in()} == {"alice"}
+    files = {path: digest for path, digest in after.files.items() if not path.startswith("/recovered/")}
+    assert after.ways_in() == {(after.inodes[path].owner, digest) for path, digest in files.items()}
 
 
 @pytest.mark.full_if(is_behind=False)
