@@ -233,7 +233,9 @@ class OffsiteBackup:
         if repository.directory is not None:
             require_disk(repository.directory)
             written.append(repository.directory)
-        restic = Restic(repository, cache=backups / CACHE, seconds=_TIME_LIMIT_SECONDS, report=TERMINAL)
+        restic = Restic(
+            repository, cache=backups / CACHE, seconds=_TIME_LIMIT_SECONDS, tolerates_old=True, report=TERMINAL
+        )
         with preserve_ownership(written), cleanup_on_signal(restic.interrupt):
             yield restic
 

@@ -63,6 +63,7 @@ class Restic:
     :param account: the user as whom root runs it.
     :param seconds: the time limit of all calls together.
     :param is_probe: whether the first failure to open the repository is final, because a person is waiting.
+    :param tolerates_old: whether an old restic only causes a warning, so that backups which work with it continue.
     :raises CommandFailed: restic is not installed, or is too old.
     :ivar inherited: the descriptors that the program keeps open.
     :ivar has_skipped_damage: whether a download has found damage in the repository.
@@ -77,6 +78,7 @@ class Restic:
         account: pwd.struct_passwd | None = None,
         seconds: float | None = None,
         is_probe: bool = False,
+        tolerates_old: bool = False,
         report: Reporter = SILENT,
     ) -> None:
         program = shutil.which("restic")
@@ -101,13 +103,16 @@ class Restic:
             self._environment["HOME"] = account.pw_dir
             self._environment.pop("TMPDIR", None)
         self._environment.update(repository.variables)
-        self._check_version(program)
+        self._check_version(program, tolerates_old)
 
-    def _check_version(self, program: str) -> None:
+    def _check_version(self, program: str, tolerates_old: bool) -> None:
         """Refuse an old restic, whose errors would blame the repository. An unknown format may be a newer one."""
         found = re.match(r"restic ((\d+)\.(\d+)\S*)", self._execute("version"))
         if found is not None and (int(found[2]), int(found[3])) < _OLDEST:
-            raise CommandFailed(f"{program} has the version {found[1]}, but {_UPGRADE_ADVICE}")
+            problem = f"{program} has the version {found[1]}, but {_UPGRADE_ADVICE}"
+            if not tolerates_old:
+                raise CommandFailed(problem)
+            self._report.warn(f"Warning: {problem}.")
 
     def exists(self) -> bool:
         """

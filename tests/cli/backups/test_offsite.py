@@ -29,6 +29,7 @@ from callfs.offline.offsite.snapshots import (
 )
 from callfs.offline.reporting import CommandFailed
 from tests.cli.backups.test_making import Node
+from tests.model.copies import Warnings
 from tests.support.disk_calls import DiskCalls
 
 DAY = 86_400 * 1_000_000
@@ -99,6 +100,8 @@ def test_an_old_restic_is_refused_until_a_newer_one_precedes_it(monkeypatch, tmp
     install("system", version)
     with pytest.raises(CommandFailed, match=f"system/restic has the version {version}, .*/usr/local/bin/restic"):
         Restic(REPOSITORY)
+    Restic(REPOSITORY, tolerates_old=True, report=(report := Warnings()))
+    assert "need 0.14 or newer" in report.text
     install("local", "1.0.0")
     Restic(REPOSITORY)
 
