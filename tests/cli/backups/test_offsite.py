@@ -89,6 +89,7 @@ def test_a_missing_restic_names_its_package(monkeypatch, tmp_path):
         Restic(REPOSITORY)
 
 
+@pytest.mark.tools
 @pytest.mark.parametrize("version", ["0.9.6", "0.12.1", "0.13.1-dev"])
 def test_an_old_restic_is_refused_until_a_newer_one_precedes_it(monkeypatch, tmp_path, version):
     def install(directory, version):
