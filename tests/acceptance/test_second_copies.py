@@ -128,6 +128,10 @@ def test_a_clone_has_its_own_line(copies):
     run("backup", clone, "--prune", "--keep=1", copies.backups)
     assert copies.paths == {newest, newer, changed}
 
+    for _ in range(3):  # the clone is no longer active, but a restore would still have to ask
+        newer = copies.back_up(original)["path"]
+    assert "a restore would not choose" in shown(original, "backup_second_writer")["text"]
+
     chosen = copies.restored(changed)
     assert not copies.back_up(chosen)["diverged"]
     names, messages = copies.restore_files()
@@ -167,3 +171,4 @@ def test_a_salvaged_store_continues_and_keeps_the_last_earlier_backup(copies):
         assert copies.paths == {earlier, newest}
     names, messages = copies.restore_files()
     assert (names, earlier in messages) == ({"first", "second"}, True)
+    assert f"run: rm -r {earlier}\n" in run("backup", node, copies.backups).stderr

@@ -216,7 +216,7 @@ async def _making_room(
             break
         removed, has_leftovers = removed + count, False
     needed = await jobs.run(space.failed_bytes, directory, order.instance_id, config.backend.localfs_root_path)
-    advice = await jobs.run(advise_after_pruning, order, needed)
+    advice = await jobs.run(advise_after_pruning, config, order, needed)
     raise BackupFailed(
         f"disk_full:{advice.kind}",
         f"the backup disk of {directory} is full ({space.describe(directory)}), so nothing was backed up",

@@ -23,10 +23,21 @@ from callfs.errors import CallFSError
 from callfs.fs.changes.position import Point, has_other_entry, read_position
 from callfs.jobs.health.second_copy import SecondCopy, record_second_copy
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.offline.choice import comparable
 from callfs.offline.generation import CLUSTER, About, backups_of, history, read_manifest
 from callfs.offline.lineage import read_lineage
-from callfs.offline.lines import Copy, is_diverged, newest_of_owner, rivals, second_writer
+from callfs.offline.lines import (
+    Copy,
+    choose,
+    is_diverged,
+    is_same_line,
+    may_expire,
+    newest_of_owner,
+    rivals,
+    second_writer,
+)
 from callfs.offline.reporting import CommandFailed
+from callfs.runtime.quantities import count_text
 
 
 class Diverged(CommandFailed):
@@ -52,34 +63,47 @@ async def read_copy(store: IMetadataStore, reactor: Any, config: Config, directo
 
 
 def review(
-    new: About, backups: Sequence[About], name: Callable[[About], str], directory: Path, removal: str
+    new: About,
+    backups: Sequence[About],
+    name: Callable[[About], str],
+    directory: Path,
+    removal: Callable[[list[About]], str],
 ) -> SecondCopy | None:
     """
     Report what a new backup has found of other copies of the store, and return what the status must show.
 
     :param name: returns the words for a backup.
     :param directory: the local backup directory of the running command.
-    :param removal: how to remove a backup by hand.
+    :param removal: returns the command that removes some backups.
     """
     if is_diverged(new):
         record(diverged=True)
         return SecondCopy(divergence_text(new, backups, name), take_over_command(directory), is_diverged=True)
     if new.line is not None and new.line.serial in (new.line.takeover, new.claim.term) and len(backups) > 1:
         TERMINAL.say("This installation has taken over the backups. Restores now use its line.")
-    writer = second_writer(new, backups)
-    for each in rivals(new, backups):
-        if each is not writer:
-            TERMINAL.warn(
-                f"Kept {name(each)}, the last from another copy or an earlier state of this store. Once you no "
-                f"longer need that line, {removal}."
-            )
-    if writer is None:
+    chosen, others = choose(new, comparable(new, backups, None))
+    if (writer := second_writer(new, backups)) is not None:
+        text = f"another copy of this store also makes backups, such as {name(writer)}"
+    elif chosen is None or not is_same_line(chosen, new):
+        rival = chosen or next(each for each in others if not is_same_line(each, new))
+        text = f"a restore would not choose this store's backups, because another copy has made {name(rival)}"
+    else:
+        _report_kept(new, backups, removal)
         return None
-    found = SecondCopy(
-        f"another copy of this store also makes backups, such as {name(writer)}", take_over_command(directory)
-    )
+    found = SecondCopy(text, take_over_command(directory))
     TERMINAL.warn(f"Warning: {found.text}; {found.next_step}.")
     return found
+
+
+def _report_kept(new: About, backups: Sequence[About], removal: Callable[[list[About]], str]) -> None:
+    """Name the backups of other lines, which no rule of this store removes."""
+    ends = rivals(new, backups)
+    related = [each for each in backups if any(each is end or is_same_line(each, end) for end in ends)]
+    if kept := [each for each in related if not may_expire(new, each)]:
+        TERMINAL.warn(
+            f"Kept {count_text(len(kept), 'backup')} from another copy or an earlier state of this store. Once you "
+            f"no longer need {'it' if len(kept) == 1 else 'them'}, run: {removal(kept)}"
+        )
 
 
 def divergence_text(own: About, backups: Sequence[About], name: Callable[[About], str]) -> str:
@@ -101,10 +125,16 @@ def review_directory(config: Config, generation: Path) -> Diverged | None:
     directory, store_id = generation.parent, read_manifest(generation).store_id
     backups = backups_of(directory, store_id)
 
-    def name(about: About) -> str:
-        return next(f"the backup {path}" for path, each in backups.items() if each is about)
+    def path_of(about: About) -> str:
+        return next(str(path.absolute()) for path, each in backups.items() if each is about)
 
-    found = review(backups[generation], list(backups.values()), name, directory, "delete its backups")
+    def name(about: About) -> str:
+        return f"the backup {path_of(about)}"
+
+    def removal(kept: list[About]) -> str:
+        return shlex.join(["rm", "-r", *map(path_of, kept)])
+
+    found = review(backups[generation], list(backups.values()), name, directory, removal)
     try:
         record_second_copy(config, directory, found)
     except OSError as error:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -163,7 +164,11 @@ class OffsiteBackup:
         return own
 
     def _review(self, own: About, snapshots: list[Snapshot], backups: Path) -> Diverged | None:
-        found = review(own, manifests_of(own, snapshots), _namer(snapshots), backups, "use 'restic forget'")
+        def removal(kept: list[About]) -> str:
+            ids = " ".join(snapshot_of(each, snapshots).id[:8] for each in kept)
+            return f"(. {shlex.quote(str(self._file.absolute()))}; restic forget --prune {ids})"
+
+        found = review(own, manifests_of(own, snapshots), _namer(snapshots), backups, removal)
         self._record = replace(self._record, take_back="", second_writer=found)
         if found is not None and found.is_diverged:
             self._record = replace(self._record, failure=found.text, take_back=found.command, second_writer=None)

@@ -59,12 +59,20 @@ def prune(config: Config, order: Order, own: About | None = None) -> int:
     if (root := config.backend.localfs_root_path) is not None:
         store_id = read_identity(root).store_id
     # The newest backup may lack content, unlike a recorded one.
-    recorded = [Path(each.destination) for each in sorted(read_backups(config), key=lambda each: each.at)]
-    if own is None and store_id is not None and (series := history(order.directory, order.instance_id, store_id)):
-        lines = {path.resolve(): about.line for path, about in series.items()}
-        line = next(filter(None, (lines.get(each.resolve()) for each in reversed(recorded))), None)
-        own = acting_as(list(series.values()), None if line is None else line.number)
-    return _remove(config, order, None, store_id, recorded, own)
+    recorded = [Path(each.destination) for each in read_backups(config)]
+    return _remove(config, order, None, store_id, recorded, own or _recorded_line(config, order, store_id))
+
+
+def _recorded_line(config: Config, order: Order, store_id: str | None = None) -> About | None:
+    """Return the manifest that has the line of the last backup which this node has recorded in the directory."""
+    if (series := history(order.directory, order.instance_id, store_id)) and store_id is None:
+        series = history(order.directory, order.instance_id, list(series.values())[-1].store_id)
+    if not series:
+        return None
+    lines = {path.resolve(): about.line for path, about in series.items()}
+    recorded = sorted(read_backups(config), key=lambda each: -each.at)
+    line = next(filter(None, (lines.get(Path(each.destination).resolve()) for each in recorded)), None)
+    return acting_as(list(series.values()), None if line is None else line.number)
 
 
 def run_prune(config: Config, order: Order) -> int:
@@ -88,11 +96,11 @@ def run_prune(config: Config, order: Order) -> int:
     return 0
 
 
-def advise_after_pruning(order: Order, needed: int = 0) -> space.Advice:
+def advise_after_pruning(config: Config, order: Order, needed: int = 0) -> space.Advice:
     """Return the step that makes more room, without counting on the backups that have just been held back."""
-    directory = order.directory.absolute()
-    held = space.held_back(directory, order.instance_id, order.keep, order.periods)
-    return space.advise(directory, order.instance_id, needed, held)
+    directory, own = order.directory.absolute(), _recorded_line(config, order)
+    held = space.held_back(directory, order.instance_id, order.keep, order.periods, own)
+    return space.advise(directory, order.instance_id, needed, held, own)
 
 
 def _remove(
@@ -129,7 +137,7 @@ def _check_room(config: Config, order: Order) -> None:
     try:
         if space.is_filling_up(directory, order.instance_id):
             text = f"the backup disk of {directory} is filling up ({describe_free_space(directory)})"
-            kind, next_step = advise_after_pruning(order)
+            kind, next_step = advise_after_pruning(config, order)
             click.echo(f"Warning: {text}; {next_step}.", err=True)
         record_shortage(config, directory, text, next_step, kind)
     except OSError as error:

@@ -23,6 +23,7 @@ from callfs.jobs.health.arrays import is_on_other_disk
 from callfs.jobs.health.last_backup import read_backups, read_scheduled_failure
 from callfs.offline.backup.retention import DEFAULT_KEEP, select_kept
 from callfs.offline.generation import CLUSTER, NoBackup, Periods, history, read_identity
+from callfs.offline.lines import acting_as, may_expire
 from callfs.offline.reporting import CommandFailed
 
 _INCOMING = ".offsite-incoming"
@@ -215,6 +216,8 @@ class Retention:
         scope = CLUSTER if has_peers(config) else config.instance_discovery.instance_id
         if not (series := list(history(directory, scope, store_id).values())):
             return 0, 0
+        own = acting_as(series, None)
+        total, series = len(series), [each for each in series if may_expire(own, each)] or [own]
         new = replace(series[-1], at=int(now * 1_000_000), sequence=series[-1].sequence + 1)
         kept = select_kept([*series, new], self.newest, new.periods if self.periods is None else self.periods)
-        return len(series) + 1 - len(kept), len(series)
+        return len(series) + 1 - len(kept), total

@@ -18,6 +18,7 @@ from typing import NamedTuple
 from callfs.offline.backup.retention import select_kept
 from callfs.offline.blob_tree import BlobTree
 from callfs.offline.generation import BLOBS, CLUSTER, METADATA, About, Periods, history, read_manifest
+from callfs.offline.lines import acting_as, may_expire
 from callfs.runtime.disk_space import free_bytes, is_disk_full_error
 from callfs.runtime.quantities import count_text, size_text
 
@@ -44,6 +45,14 @@ def series_of(directory: Path, instance_id: str) -> list[Path]:
 def _manifests(directory: Path, instance_id: str) -> dict[Path, About]:
     found = list(history(directory, instance_id).items())
     return {path: about for path, about in found if about.store_id == found[-1][1].store_id}
+
+
+def _expirable(directory: Path, instance_id: str, own: About | None) -> dict[Path, About]:
+    """Return the backups to which a store's rules apply. Without its manifest, it is taken for the owner."""
+    if not (series := _manifests(directory, instance_id)):
+        return {}
+    own = own or acting_as(list(series.values()), None)
+    return {path: about for path, about in series.items() if may_expire(own, about)}
 
 
 def is_full_error(error: OSError, directory: Path) -> bool:
@@ -77,22 +86,27 @@ def failed_bytes(directory: Path, instance_id: str, root: Path | None) -> int:
     return max(total, free + 1)
 
 
-def held_back(directory: Path, instance_id: str, keep: int, periods: Periods | None) -> list[Path]:
+def held_back(
+    directory: Path, instance_id: str, keep: int, periods: Periods | None, own: About | None = None
+) -> list[Path]:
     """Return the backups that remain after a rotation, although its rules do not select them."""
-    if not (series := _manifests(directory, instance_id)):
+    if not (series := _expirable(directory, instance_id, own)):
         return []
     manifests = list(series.values())
     selected = select_kept(manifests, keep, manifests[-1].periods if periods is None else periods)
     return [each for index, each in enumerate(series) if index not in selected]
 
 
-def advise(directory: Path, instance_id: str, needed: int = 0, held: Collection[Path] = ()) -> Advice:
+def advise(
+    directory: Path, instance_id: str, needed: int = 0, held: Collection[Path] = (), own: About | None = None
+) -> Advice:
     """
     Return the step that makes room for ``needed`` more bytes, and for the backups after that.
 
     :param held: the backups that pruning is known not to remove.
+    :param own: the manifest that has the store's line.
     """
-    series = series_of(directory, instance_id)
+    series = list(_expirable(directory, instance_id, own))
     lacking, freed = max(1, needed + _reserve(series) - _free(directory)), 0
     otherwise = f"free up at least {size_text(lacking)} on that disk, or use a larger one"
     staying: list[Path] = []

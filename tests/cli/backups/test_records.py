@@ -120,6 +120,6 @@ def test_the_advice_does_not_count_a_backup_that_is_held_back(tmp_path, monkeypa
         offsite=None,
         omits_secrets=True,
     )
-    assert pruning.run_prune(Config(backend=BackendConfig(localfs_root_path=None)), order) == 0
+    assert pruning.run_prune(config := Config(backend=BackendConfig(localfs_root_path=None)), order) == 0
     assert re.search(f"(?s)Kept {re.escape(str(held))}.*{advice}", capsys.readouterr().err)
-    assert pruning.advise_after_pruning(order).kind == kind
+    assert pruning.advise_after_pruning(config, order).kind == kind
