@@ -17,7 +17,7 @@ from twisted.python.threadpool import ThreadPool
 
 from callfs.cli.files.common import printable
 from callfs.cli.interrupt import exit_on_signals
-from callfs.cli.json_report import record_error
+from callfs.cli.json_report import record_error, record_item
 from callfs.cli.options import USAGE_STATUS, config_path, load_configuration
 from callfs.cli.output import os_error_text
 from callfs.client.errors import is_local_error
@@ -86,7 +86,15 @@ class _Terminal(Reporter):
             yield bar.update
 
 
+class _RecordedWarnings(_Terminal):
+    def warn(self, message: str) -> None:
+        super().warn(message)
+        record_item("warnings", message=message)
+
+
 TERMINAL = _Terminal()
+RECORDED_WARNINGS = _RecordedWarnings()
+"""The terminal, for warnings that also belong in the JSON report."""
 
 
 def job_environment(reactor: Any, pool: ThreadPool) -> Environment:
@@ -94,21 +102,26 @@ def job_environment(reactor: Any, pool: ThreadPool) -> Environment:
     return Environment(partial(deferToThreadPool, reactor, pool), wall_clock, TERMINAL)
 
 
-def run_with_store(command: str, job: Job, read_only: bool) -> None:
+def run_with_store(command: str, job: Job, read_only: bool, needs_store: bool = True) -> None:
     """
     Run a command's job with the configured store, then exit with its status. The job must open the store.
 
     :param command: the command as the user types it, without ``callfs``.
     :param read_only: whether the job changes nothing, so that the daemon may keep running.
+    :param needs_store: whether the job is pointless without the store.
     """
     with frozen_imports():  # the collector would otherwise scan all modules after every few pages of records
         config: Config = load_configuration(config_path()).config
     exit_on_signals(command)
     with preserve_ownership(() if read_only else config.data_paths()):
-        react(lambda reactor: Deferred.fromCoroutine(_run_job(command, reactor, config, job, read_only)))
+        react(
+            lambda reactor: Deferred.fromCoroutine(_run_job(command, reactor, config, job, read_only, needs_store))
+        )
 
 
-async def _run_job(command: str, reactor: Any, config: Config, job: Job, read_only: bool) -> None:
+async def _run_job(
+    command: str, reactor: Any, config: Config, job: Job, read_only: bool, needs_store: bool
+) -> None:
     pool = ResilientThreadPool(_THREADS, "callfs-metadata")
     store = tool_store(config, reactor, pool, read_only=read_only)
     try:
@@ -116,9 +129,9 @@ async def _run_job(command: str, reactor: Any, config: Config, job: Job, read_on
         for path in () if read_only else config.data_paths():
             require_disk(path)
         # A backup would record a state that the store may yet lose, in a format that the old version cannot read.
-        if not read_only or command == "backup":
+        if not read_only or (command == "backup" and needs_store):
             refuse_during_upgrade(config)
-        if config.raft_metadata and read_only:
+        if config.raft_metadata and read_only and needs_store:
             click.echo(describe_local_copy(config.raft.data_dir, config.raft_node_id), err=True)
         await job(store, reactor, pool)
     except (CallFSError, StartupError, ExportUnreadable, ImportMismatch, CommandFailed, NoBackup, OSError) as error:

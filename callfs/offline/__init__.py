@@ -6,7 +6,8 @@ Backup, restore, export and salvage. They read metadata and content directly, an
 - ``tree_writer``: writes a catalog as ordinary files
 - ``generation``: the on-disk layout of one backup
 - ``lineage``, ``claims``: the installation that a restore creates, and its right to the backups
-- ``lines``: decides whether a store has diverged from its backups, and what follows from that
+- ``continuity``: decides whether a store has diverged from its backups
+- ``lines``: decides what each copy of a store may expire, and which copy a restore uses
 - ``choice``: selects the backup to restore from a directory
 - ``blob_tree``: a directory of hard-linked or copied blobs
 - ``keys``: confirms a command's encryption keys

@@ -20,7 +20,7 @@ from callfs.offline.generation import (
     newest_by_store,
     read_manifest,
 )
-from callfs.offline.lines import Choice, choose, newest_of_owner
+from callfs.offline.lines import Choice, choose, is_diverged, newest_of_owner
 from callfs.offline.reporting import SILENT, Reporter
 from callfs.storage.findings import time_text
 
@@ -128,10 +128,10 @@ def refusal(choice: Choice, selector: Callable[[About], str]) -> str:
 
     :param selector: returns the words on the command line that select a backup.
     """
-    lines = "".join(f"\n  {selector(each)}  ({_describe(each)})" for each in choice.others)
+    lines = " or ".join(f"{selector(each)} ({_describe(each)})" for each in choice.others)
     return (
         "several copies of this store have been backed up since they diverged, and none of them has taken over or "
-        f"is the only one that has changed. Nothing was restored. Specify one of these:{lines}"
+        f"is the only one that has changed. Nothing was restored. Specify {lines}"
     )
 
 
@@ -139,7 +139,7 @@ def passed_over(choice: Choice, selector: Callable[[About], str]) -> Iterator[st
     """Yield a warning for each backup that may have changes which the chosen one lacks."""
     for each in choice.others:
         yield (
-            f"the backup from another copy or an earlier state of this store is not restored ({_describe(each)}). "
+            f"a backup from another copy or an abandoned state of this store is not restored ({_describe(each)}). "
             f"To restore that one instead, specify {selector(each)}"
         )
 
@@ -147,4 +147,5 @@ def passed_over(choice: Choice, selector: Callable[[About], str]) -> Iterator[st
 def _describe(backup: About) -> str:
     change = backup.position.change
     changed = f", last changed {time_text(change.at)}" if change is not None and change.at else ""
-    return f"made {time_text(backup.at)}{changed}"
+    maker = " by a server whose backups reported a divergence" if is_diverged(backup) else ""
+    return f"made {time_text(backup.at)}{maker}{changed}"

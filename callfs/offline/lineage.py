@@ -29,7 +29,7 @@ class Seen(msgspec.Struct, frozen=True):
     The newest backups at the source of a restore. The restore knowingly gives up what they have in addition.
 
     :param positions: the position of the newest backup of each line.
-    :param at: the time of the newest backup without a position, or 0.
+    :param at: the time of the newest backup if none has a position, or else 0.
     """
 
     positions: tuple[Position, ...] = ()
@@ -71,6 +71,11 @@ def as_new_installation(records: Iterable[Record], seen: Seen) -> Iterator[Recor
             yield record
     child = Lineage(secrets.token_hex(8), (*parent.ancestors, parent.id)[-_MAX_ANCESTORS:], seen)
     yield TableRecord(key=LINEAGE_KEY, value=msgspec.msgpack.encode(child))
+
+
+def trial_record(config_file: Path) -> Path:
+    """Return the file that exists from the restore of a trial until its promotion has succeeded."""
+    return config_file.with_name(".trial-backups")
 
 
 def restore_record(config_file: Path) -> Path:

@@ -4,8 +4,10 @@ import pytest
 
 from callfs.client import Client, ServiceUnavailable
 from tests.acceptance.test_quotas import run
+from tests.acceptance.test_second_copies import copies, put  # noqa: F401
 from tests.support import tus
 from tests.support.cluster import running_cluster
+from tests.support.daemon import callfs
 from tests.support.images import photo
 from tests.support.waiting import eventually
 
@@ -47,3 +49,27 @@ def test_child_quotas_and_erasing_wait_for_the_last_node(tmp_path, released_code
             assert tus.look(older.client("carol"), upload).status == 404
             assert not _caches(older, thumbnail)
         assert older.client().put("/new/f", b"").refused(507, "QUOTA_EXCEEDED")
+
+
+@pytest.mark.slow
+def test_backups_continue_across_upgrades_and_a_downgrade(copies, released_code):  # noqa: F811
+    released = {"PYTHONPATH": str(released_code)}
+
+    def as_released(command, node, place):
+        done = callfs(
+            command, "-c", str(node.config_path), str(place), environment=released, fresh=True, folder=node.folder
+        )
+        assert done.returncode == 0, done.stderr
+
+    def run_and_upgrade(node, name):
+        node.fresh, node.environment = True, released
+        as_released("backup", put(node.start(), f"{name}-old"), copies.backups)
+        node.terminate()
+        node.environment = {}
+        assert not copies.back_up(put(node.start(), f"{name}-new"), "--keep=9")["diverged"]
+        node.terminate()
+
+    run_and_upgrade(copies.empty(), "first")
+    as_released("restore", downgraded := copies.empty(), min(copies.paths))
+    run_and_upgrade(downgraded, "second")
+    assert copies.restore_files()[0] == {"first-old", "second-old", "second-new"}

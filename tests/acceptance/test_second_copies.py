@@ -51,8 +51,11 @@ class Copies:
     def restore_files(self, status=0):
         """Return the names of the files that a restore gives, and its messages."""
         shutil.rmtree(target := self.folder / "out", ignore_errors=True)
-        done = callfs("restore", "--to", str(target), str(self.backups))
+        done = callfs("restore", "--json", "--to", str(target), str(self.backups))
         assert done.returncode == status, done.stderr
+        report = json.loads(done.stdout)
+        assert all(each["message"] in done.stderr for each in report.get("warnings", ()))
+        assert ("warnings" in report) == ("is not restored" in done.stderr)
         return {each.name for each in target.glob("*")}, done.stderr
 
     @property
@@ -125,7 +128,8 @@ def test_a_clone_has_its_own_line(copies):
     assert (names, newest in messages, changed in messages) == (set(), True, True)
     assert "several copies" in run("restore", copies.empty(), copies.backups, status=1).stderr
     newer = copies.back_up(original, "--keep=5")["path"]
-    run("backup", clone, "--prune", "--keep=1", copies.backups)
+    run("backup", clone, "--verify", copies.backups)
+    assert "Only the backups" in run("backup", clone, "--prune", "--keep=1", copies.backups, status=1).stderr
     assert copies.paths == {newest, newer, changed}
 
     for _ in range(3):  # the clone is no longer active, but a restore would still have to ask
@@ -136,6 +140,23 @@ def test_a_clone_has_its_own_line(copies):
     assert not copies.back_up(chosen)["diverged"]
     names, messages = copies.restore_files()
     assert (names, newer in messages) == ({"common", "clone"}, True)
+
+
+def test_a_search_stays_on_its_line(copies):
+    def search(path, status):
+        target = copies.folder / "found"
+        return run("restore", original, "--search", "--path", path, "--to", target, copies.backups, status=status)
+
+    clone = copies.clone(original := put(copies.original, "report"))
+    with closing(original.client()) as client:
+        client.put("/report", b"tuesday")
+        copies.back_up(original)
+        other = copies.back_up(put(clone, "only-there"), status=1)["path"]
+        client.delete("/report")
+    copies.back_up(original, "--keep=5", "--take-over")
+    search("/report", 0)
+    assert (copies.folder / "found/report").read_bytes() == b"tuesday"
+    assert f"has it; specify {other}" in search("/only-there", 3).stderr
 
 
 @pytest.mark.postgres

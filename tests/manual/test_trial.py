@@ -67,6 +67,19 @@ def test_a_trial_affects_nothing_until_it_is_promoted(spare):
     assert spare.run("callfs setup --dry-run").startswith("Nothing to change.")
 
 
+def test_a_promotion_takes_over_from_later_backups(machine):
+    machine.write("/run/password", "correct horse battery\n")
+    machine.run("mkdir -p /mnt/usb /mnt/backup; mount -t tmpfs nas /mnt/backup")
+    machine.run(f"{SELF_SIGNED} --backup-dir {BACKUPS} --recovery-file /mnt/usb/callfs.recovery")
+    machine.run("echo later | callfs put - /later; systemctl start callfs-backup")
+    later = machine.run(f"ls -d {BACKUPS}/2* | tail -n 1").strip()
+    machine.run(f"mv {later} /mnt/backup/later")
+    reinstall(machine)
+    machine.run(f"{block('backup', '--trial').strip()} --yes; mv /mnt/backup/later {later}")
+    assert f"whose newest is {later}" in machine.run("callfs setup --promote --yes 2>&1")
+    machine.run(f"systemctl start callfs-backup; test -d {later}")
+
+
 @pytest.mark.full
 @pytest.mark.parametrize("source", [BACKUPS, REPOSITORY])
 def test_a_trial_reads_a_read_only_mount(spare, source):

@@ -21,9 +21,10 @@ from callfs.metadata.export_format import TableRecord
 from callfs.metadata.feed import CHANGES, Change, ChangeKind, EntryState, name_of
 from callfs.offline.backup.retention import select_kept
 from callfs.offline.choice import select_backup
+from callfs.offline.continuity import Copy, place
 from callfs.offline.generation import MANIFEST, About, NoBackup, Periods, backups_of, name_for, version_for
 from callfs.offline.lineage import as_new_installation, read_lineage
-from callfs.offline.lines import Copy, is_diverged, may_expire, place, seen_in
+from callfs.offline.lines import is_diverged, may_expire, seen_in
 from callfs.offline.offsite import snapshots
 from callfs.offline.reporting import CommandFailed, Reporter
 from callfs.paths import HIDDEN_PREFIX

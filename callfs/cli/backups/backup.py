@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -13,9 +14,10 @@ from click.core import ParameterSource
 from twisted.python.threadpool import ThreadPool
 
 from callfs.cli.backups.creating import create_backup
+from callfs.cli.backups.divergence import read_copy
 from callfs.cli.backups.offsite import OffsiteBackup, refuse_remote
 from callfs.cli.backups.order import Order
-from callfs.cli.backups.pruning import run_prune
+from callfs.cli.backups.pruning import planned_line, run_prune
 from callfs.cli.backups.recording import is_scheduled
 from callfs.cli.backups.verifying import run_verify
 from callfs.cli.files.common import F
@@ -23,6 +25,7 @@ from callfs.cli.json_report import json_report
 from callfs.cli.keys import command_keys, key_file_option
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.store_job import run_with_store
+from callfs.config.schema import Config
 from callfs.errors import CallFSError, StartupError
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.offline.backup import space
@@ -31,9 +34,10 @@ from callfs.offline.generation import (
     CLUSTER,
     NoBackup,
     Periods,
+    history,
     read_manifest,
 )
-from callfs.offline.lineage import read_lineage, restore_record
+from callfs.offline.lineage import read_lineage, restore_record, trial_record
 from callfs.offline.offsite.transfer import DEFAULT_SHARES
 from callfs.offline.saved_secrets import secrets_of
 from callfs.offline.saved_settings import SettingsOrder
@@ -214,6 +218,8 @@ def backup(
         # A restore must not take the rules of a backup by hand for those of the timer.
         saved_keep = keep if is_scheduled(directory) else 0
         settings = SettingsOrder(loaded, directory.absolute(), saved_keep, is_offsite=bool(offsite))
+    if is_scheduled(directory) and not prune and loaded.path is not None and trial_record(loaded.path).exists():
+        take_over = True  # "callfs setup --promote" is making this backup
     remote = None
     if offsite:
         if offsite_verify_every is None:
@@ -244,10 +250,22 @@ def backup(
         takes_over=take_over,
         omits_secrets=not (include_secrets or include_settings),
     )
-    if prune and remote is None:
-        sys.exit(run_prune(config, order))
-    job = partial(_prune_repository, order) if prune else partial(create_backup, config, order)
-    run_with_store("backup", job, read_only=True)
+    job = partial(create_backup, config, order)
+    if prune:
+        job = partial(_prune_directory, config, order) if remote is None else partial(_prune_repository, order)
+    run_with_store("backup", job, read_only=True, needs_store=not prune)
+
+
+async def _prune_directory(
+    config: Config, order: Order, store: IMetadataStore, reactor: Any, pool: ThreadPool
+) -> None:
+    jobs, own = ThreadRunner(reactor, pool), None
+    with suppress(CallFSError, StartupError, OSError):  # the node's record of its last backup then tells its line
+        await store.open()
+        copy = await read_copy(store, reactor, config, order.directory, order.instance_id)
+        if copy.position.epochs and history(order.directory, order.instance_id, store.store_id):
+            own = await jobs.run(planned_line, order, copy, store.store_id)
+    sys.exit(await jobs.run(run_prune, config, order, own))
 
 
 async def _prune_repository(order: Order, store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:

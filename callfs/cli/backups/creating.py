@@ -22,7 +22,7 @@ from callfs.backends.localfs.root import DataDirectory
 from callfs.backends.peer.tls import UnusableCertificates
 from callfs.cli.backups.divergence import Diverged, read_copy, review_directory
 from callfs.cli.backups.order import Order
-from callfs.cli.backups.pruning import advise_after_pruning, prune_for, rotate
+from callfs.cli.backups.pruning import advise_after_pruning, planned_line, prune, rotate
 from callfs.cli.backups.recording import BackupFailed, record_exception, record_in_store, record_success
 from callfs.cli.backups.report import report_cluster, report_node
 from callfs.cli.connect import connect
@@ -42,13 +42,13 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.offline.backup import space
 from callfs.offline.backup.cluster import ClusterBackup
 from callfs.offline.backup.node import BackupBuilder
+from callfs.offline.continuity import Copy
 from callfs.offline.generation import (
     CLUSTER,
     UNFINISHED,
     NoBackup,
 )
 from callfs.offline.keys import confirm_directory
-from callfs.offline.lines import Copy
 from callfs.offline.reporting import CommandFailed
 from callfs.offline.saved_secrets import omitted_secrets_note
 from callfs.runtime.fair_queue import Queues
@@ -209,7 +209,8 @@ async def _making_room(
             if not space.is_full_error(error, directory):
                 raise
         try:
-            count = await jobs.run(prune_for, config, order, await copy_now(), store_id)
+            own = await jobs.run(planned_line, order, await copy_now(), store_id)
+            count = await jobs.run(prune, config, order, own)
         except BackupInProgress as error:
             raise CommandFailed(str(error)) from error
         if not (count or has_leftovers):

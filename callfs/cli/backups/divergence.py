@@ -6,7 +6,7 @@ import os
 import pwd
 import shlex
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
@@ -24,10 +24,10 @@ from callfs.fs.changes.position import Point, has_other_entry, read_position
 from callfs.jobs.health.second_copy import SecondCopy, record_second_copy
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.offline.choice import comparable
+from callfs.offline.continuity import Copy
 from callfs.offline.generation import CLUSTER, About, backups_of, history, read_manifest
 from callfs.offline.lineage import read_lineage
 from callfs.offline.lines import (
-    Copy,
     choose,
     is_diverged,
     is_same_line,
@@ -65,6 +65,7 @@ async def read_copy(store: IMetadataStore, reactor: Any, config: Config, directo
 def review(
     new: About,
     backups: Sequence[About],
+    place: str,
     name: Callable[[About], str],
     directory: Path,
     removal: Callable[[list[About]], str],
@@ -72,6 +73,7 @@ def review(
     """
     Report what a new backup has found of other copies of the store, and return what the status must show.
 
+    :param place: the words for the directory or the repository.
     :param name: returns the words for a backup.
     :param directory: the local backup directory of the running command.
     :param removal: returns the command that removes some backups.
@@ -80,8 +82,9 @@ def review(
         record(diverged=True)
         return SecondCopy(divergence_text(new, backups, name), take_over_command(directory), is_diverged=True)
     if new.line is not None and new.line.serial in (new.line.takeover, new.claim.term) and len(backups) > 1:
-        TERMINAL.say("This installation has taken over the backups. Restores now use its line.")
-    chosen, others = choose(new, comparable(new, backups, None))
+        TERMINAL.say(f"This installation has taken over {place}. Restores from there now use its backups.")
+    backups = comparable(new, backups, None)
+    chosen, others = choose(new, backups)
     if (writer := second_writer(new, backups)) is not None:
         text = f"another copy of this store also makes backups, such as {name(writer)}"
     elif chosen is None or not is_same_line(chosen, new):
@@ -101,7 +104,7 @@ def _report_kept(new: About, backups: Sequence[About], removal: Callable[[list[A
     related = [each for each in backups if any(each is end or is_same_line(each, end) for end in ends)]
     if kept := [each for each in related if not may_expire(new, each)]:
         TERMINAL.warn(
-            f"Kept {count_text(len(kept), 'backup')} from another copy or an earlier state of this store. Once you "
+            f"Kept {count_text(len(kept), 'backup')} from another copy or an abandoned state of this store. Once you "
             f"no longer need {'it' if len(kept) == 1 else 'them'}, run: {removal(kept)}"
         )
 
@@ -114,10 +117,12 @@ def divergence_text(own: About, backups: Sequence[About], name: Callable[[About]
     owner = max(reversed(valid), key=lambda each: each.claim)
     if owner.claim.installation == own.claim.installation:
         head = newest_of_owner([each for each in valid if each.instance_id == own.instance_id]) or owner
-        return f"this store is a second copy, or has gone back in time: it does not continue {name(head)}"
+        return (
+            f"this store does not continue {name(head)}: it has gone back in time, or there is a second copy of it"
+        )
     if own.claim.installation in owner.claim.replaces:
         return f"another installation of this store has taken over, and has made {name(owner)}"
-    return f"this is a restored copy, and another installation of the store has gone on to make {name(owner)}"
+    return f"this restored copy lacks changes that another installation has backed up, as in {name(owner)}"
 
 
 def review_directory(config: Config, generation: Path) -> Diverged | None:
@@ -125,21 +130,24 @@ def review_directory(config: Config, generation: Path) -> Diverged | None:
     directory, store_id = generation.parent, read_manifest(generation).store_id
     backups = backups_of(directory, store_id)
 
-    def path_of(about: About) -> str:
-        return next(str(path.absolute()) for path, each in backups.items() if each is about)
-
-    def name(about: About) -> str:
-        return f"the backup {path_of(about)}"
-
     def removal(kept: list[About]) -> str:
-        return shlex.join(["rm", "-r", *map(path_of, kept)])
+        return shlex.join(["rm", "-r", *(_path_of(each, backups) for each in kept)])
 
-    found = review(backups[generation], list(backups.values()), name, directory, removal)
+    found = review(backups[generation], list(backups.values()), str(directory), namer(backups), directory, removal)
     try:
         record_second_copy(config, directory, found)
     except OSError as error:
         TERMINAL.warn(f"Warning: the status will not show whether this store has diverged: {error.strerror}.")
     return as_error(found)
+
+
+def namer(backups: Mapping[Path, About]) -> Callable[[About], str]:
+    """Return the function that words a backup in a directory."""
+    return lambda about: f"the backup {_path_of(about, backups)}"
+
+
+def _path_of(about: About, backups: Mapping[Path, About]) -> str:
+    return next(str(path.absolute()) for path, each in backups.items() if each is about)
 
 
 def as_error(found: SecondCopy | None) -> Diverged | None:
@@ -155,4 +163,7 @@ def take_over_command(directory: Path) -> str:
     if is_scheduled(directory):
         with suppress(KeyError):
             command = ["runuser", "-u", pwd.getpwuid(os.geteuid()).pw_name, "--", *command]
+    values = (each.rpartition("=")[2] for each in sys.argv[2:])
+    if any(not os.path.isabs(each) and os.path.exists(each) for each in values):
+        return f"cd {shlex.quote(os.getcwd())} && {shlex.join(command)}"
     return shlex.join(command)

@@ -17,7 +17,7 @@ from callfs.cli.keys import command_keys
 from callfs.cli.options import config_path, load_configuration
 from callfs.cli.running_daemon import running_pid
 from callfs.cli.setup.backups import adopt, present_store, private_directory, receiving
-from callfs.cli.store_job import TERMINAL, format_error, status_for
+from callfs.cli.store_job import RECORDED_WARNINGS, TERMINAL, format_error, status_for
 from callfs.config.schema import Config
 from callfs.encryption.keys import Keyring
 from callfs.errors import CallFSError, StartupError
@@ -26,7 +26,7 @@ from callfs.offline.catalog import open_backup
 from callfs.offline.generation import NoBackup, name_for, read_manifest
 from callfs.offline.keys import confirm_backup
 from callfs.offline.lineage import Seen
-from callfs.offline.lines import seen_in
+from callfs.offline.lines import is_ancestor, seen_in
 from callfs.offline.offsite.download import Download, fetch, noting_damage, workspace
 from callfs.offline.offsite.repository import Repository, has_backend, with_files_beside
 from callfs.offline.offsite.restic import Restic
@@ -100,7 +100,9 @@ class RemoteBackup:
                     f"the snapshot {chosen} is of another store than this node's; name it with --snapshot"
                 )
             if searches:
-                series = series_of(chosen.about, snapshots)
+                series = [
+                    each for each in series_of(chosen.about, snapshots) if is_ancestor(each.about, chosen.about)
+                ]
                 candidates += [each for each in reversed(series) if each.about.sequence < chosen.about.sequence]
             with (
                 private_directory(directory, f"{_PARTIAL}-{os.geteuid()}") as private,
@@ -112,7 +114,7 @@ class RemoteBackup:
 
     def _select(self, snapshots: list[Snapshot], config: Config | None) -> Snapshot:
         node = None if config is None else config.instance_discovery.instance_id
-        snapshot = select_snapshot(snapshots, self.wanted, node, TERMINAL)
+        snapshot = select_snapshot(snapshots, self.wanted, node, RECORDED_WARNINGS)
         record(snapshot=snapshot.id[:8])
         return snapshot
 

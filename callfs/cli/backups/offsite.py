@@ -19,9 +19,10 @@ from callfs.cli.store_job import TERMINAL, format_error
 from callfs.config.schema import Config
 from callfs.jobs.health.last_backup import last_scheduled, read_backups
 from callfs.jobs.health.offsite import OffsiteRecord, read_record, record_path, write_record
+from callfs.offline.continuity import Copy
 from callfs.offline.generation import About, NoBackup, Periods, read_manifest
 from callfs.offline.lineage import ORIGINAL
-from callfs.offline.lines import Copy, is_diverged, previous_of
+from callfs.offline.lines import is_diverged, previous_of
 from callfs.offline.offsite import transfer
 from callfs.offline.offsite.download import damage_mark
 from callfs.offline.offsite.repository import KEEP_ALL, Repository
@@ -168,7 +169,7 @@ class OffsiteBackup:
             ids = " ".join(snapshot_of(each, snapshots).id[:8] for each in kept)
             return f"(. {shlex.quote(str(self._file.absolute()))}; restic forget --prune {ids})"
 
-        found = review(own, manifests_of(own, snapshots), _namer(snapshots), backups, removal)
+        found = review(own, manifests_of(own, snapshots), "the repository", _namer(snapshots), backups, removal)
         self._record = replace(self._record, take_back="", second_writer=found)
         if found is not None and found.is_diverged:
             self._record = replace(self._record, failure=found.text, take_back=found.command, second_writer=None)

@@ -9,10 +9,10 @@ from pathlib import Path
 from callfs.cli.backups.offsite import OffsiteBackup
 from callfs.encryption.keys import Keyring
 from callfs.offline.backup.unfinished import UnfinishedBackup
+from callfs.offline.continuity import Copy
 from callfs.offline.generation import (
     Periods,
 )
-from callfs.offline.lines import Copy
 from callfs.offline.saved_secrets import SavedSecrets
 from callfs.offline.saved_settings import SettingsOrder
 

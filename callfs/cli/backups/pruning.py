@@ -7,10 +7,10 @@ from pathlib import Path
 import click
 
 from callfs.backends.localfs.backup_hold import BackupInProgress
+from callfs.cli.backups.divergence import Diverged, divergence_text, namer
 from callfs.cli.backups.order import Order
 from callfs.cli.backups.recording import is_scheduled
 from callfs.cli.backups.report import report_exposures
-from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.json_report import record, record_error
 from callfs.cli.output import os_error_text
 from callfs.cli.store_job import FAILURE_STATUS, TERMINAL, format_error
@@ -19,6 +19,7 @@ from callfs.jobs.health.last_backup import read_backups, record_shortage
 from callfs.offline.backup import space
 from callfs.offline.backup.rotation import prune_backups
 from callfs.offline.backup.unfinished import UnfinishedBackup
+from callfs.offline.continuity import Copy, place
 from callfs.offline.generation import (
     CLUSTER,
     About,
@@ -28,9 +29,8 @@ from callfs.offline.generation import (
     read_identity,
     read_manifest,
 )
-from callfs.offline.lines import Copy, acting_as, place
+from callfs.offline.lines import acting_as, is_diverged
 from callfs.offline.reporting import CommandFailed
-from callfs.runtime.disk_space import describe_free_space
 
 
 def rotate(config: Config, order: Order, created: Path) -> int:
@@ -42,10 +42,10 @@ def rotate(config: Config, order: Order, created: Path) -> int:
     return removed
 
 
-def prune_for(config: Config, order: Order, copy: Copy, store_id: str) -> int:
-    """Like :func:`prune`, for a store whose backup did not fit."""
+def planned_line(order: Order, copy: Copy, store_id: str) -> About:
+    """Return the manifest with the line that a store's next backup would have."""
     planned = About(instance_id=order.instance_id, store_id=store_id, at=0)
-    return prune(config, order, place(planned, copy, list(backups_of(order.directory, store_id).values())))
+    return place(planned, copy, list(backups_of(order.directory, store_id).values()))
 
 
 def prune(config: Config, order: Order, own: About | None = None) -> int:
@@ -75,19 +75,22 @@ def _recorded_line(config: Config, order: Order, store_id: str | None = None) ->
     return acting_as(list(series.values()), None if line is None else line.number)
 
 
-def run_prune(config: Config, order: Order) -> int:
-    """Run ``--prune``, and return the exit status."""
-    exit_on_signals("backup")
+def run_prune(config: Config, order: Order, own: About | None = None) -> int:
+    """Run ``--prune``, and return the exit status. See :func:`prune`."""
     try:
         if not space.series_of(order.directory, order.instance_id):
             raise NoBackup(
                 f"{order.directory} has no backups to prune; name the directory that directly contains them, and "
                 "add --cluster only if they were made with it"
             )
-        record(removed_backups=(removed := prune(config, order)))
+        record(removed_backups=(removed := prune(config, order, own)))
         if not removed:
             click.echo("No backup was removed.")
-        click.echo(f"The disk of {order.directory} has {describe_free_space(order.directory)}.")
+        click.echo(f"The disk of {order.directory} has {space.describe(order.directory)}.")
+        if own is not None and is_diverged(own):
+            backups = backups_of(order.directory, own.store_id)
+            reason = divergence_text(own, list(backups.values()), namer(backups))
+            raise Diverged(f"{reason}. Only the backups that this server has made since then were pruned")
     except (BackupInProgress, CommandFailed, NoBackup, OSError) as error:
         click.echo(f"callfs backup: {format_error(error)}", err=True)
         record_error(format_error(error))
@@ -136,7 +139,7 @@ def _check_room(config: Config, order: Order) -> None:
     directory, text, next_step, kind = order.directory.absolute(), "", "", ""
     try:
         if space.is_filling_up(directory, order.instance_id):
-            text = f"the backup disk of {directory} is filling up ({describe_free_space(directory)})"
+            text = f"the backup disk of {directory} is filling up ({space.describe(directory)})"
             kind, next_step = advise_after_pruning(config, order)
             click.echo(f"Warning: {text}; {next_step}.", err=True)
         record_shortage(config, directory, text, next_step, kind)

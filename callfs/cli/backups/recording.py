@@ -23,10 +23,12 @@ from callfs.offline.catalog import Inventory
 from callfs.offline.generation import (
     CLUSTER,
     NoBackup,
+    history,
     larger_predecessor,
     read_identity,
     read_manifest,
 )
+from callfs.offline.lines import is_diverged, rivals
 from callfs.offline.reporting import CommandFailed
 from callfs.runtime.clock import system_clock
 
@@ -104,5 +106,8 @@ def record_if_newest(config: Config | None, generation: Path, inventory: Invento
         about, store_id = read_manifest(generation), read_identity(config.backend.localfs_root_path).store_id
         scope = {CLUSTER: "cluster", config.instance_discovery.instance_id: "node"}.get(about.instance_id)
         latest = max((each.at for each in read_backups(config, store_id) if each.scope == scope), default=0)
+        series = list(history(generation.absolute().parent, about.instance_id, store_id).values())
+        if is_diverged(about) or rivals(about, series):
+            return  # another copy of the store may have made it
         if scope and about.store_id == store_id and latest < about.at <= wall_clock():
             record_success(config, generation, inventory)

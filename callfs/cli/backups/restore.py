@@ -24,7 +24,7 @@ from callfs.cli.json_report import json_report, record
 from callfs.cli.keys import command_keys, key_file_option
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.running_daemon import running_pid
-from callfs.cli.store_job import TERMINAL, job_environment, run_with_store
+from callfs.cli.store_job import RECORDED_WARNINGS, TERMINAL, job_environment, run_with_store
 from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
 from callfs.daemon.storage import build_shared_bucket
@@ -152,7 +152,8 @@ def restore(
     Restore this node, or some files, from the backup DIR or from the newest backup in DIR.
 
     If two copies of the store have been backed up, the command uses the one that took over, or else the only one
-    that has changed, and names the other. Otherwise it lists both, and restores nothing.
+    that has changed, and names the other. Otherwise it lists both, and restores nothing. The JSON report has such
+    names in its list warnings.
 
     A recently deleted or overwritten file needs no backup: see 'callfs trash restore' and 'callfs versions'.
 
@@ -218,7 +219,9 @@ def restore(
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
         config: Config = loaded.config
-        generation = select_backup(folder, config.instance_discovery.instance_id, wall_clock(), None, TERMINAL)
+        generation = select_backup(
+            folder, config.instance_discovery.instance_id, wall_clock(), None, RECORDED_WARNINGS
+        )
         manifest = read_manifest(generation)
         record(backup=str(generation))
         for warning in (
@@ -253,7 +256,7 @@ def restore(
         finally:
             if bucket is not None:
                 await bucket.blobs.close()
-        if operation.has_imported:
+        if operation.has_imported and not config.server.trial:
             TERMINAL.say(_TAKEOVER_NOTE)
         report_encryption(config, operation, keys)
         problems = [*operation.problems, *access_problems(config)]

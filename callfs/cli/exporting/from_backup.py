@@ -18,7 +18,7 @@ from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.json_report import record
 from callfs.cli.keys import command_keys, keys_as_usage
 from callfs.cli.options import config_path, load_configuration
-from callfs.cli.store_job import TERMINAL
+from callfs.cli.store_job import RECORDED_WARNINGS
 from callfs.config.schema import Config
 from callfs.encryption.keys import Keyring
 from callfs.errors import KeysUnusable
@@ -37,6 +37,7 @@ from callfs.offline.generation import (
     read_manifest,
 )
 from callfs.offline.keys import confirm_backup, confirm_directory
+from callfs.offline.lines import is_ancestor
 
 
 def restore_path(
@@ -60,8 +61,9 @@ def restore_path(
         try:
             generation = _select(backups, config, to is None)
             keys = command_keys(config)
+            older, other_lines = _older(backups, generation)
             if searches:
-                generation = _newest_with(path, [generation, *_older(backups, generation)], keys) or generation
+                generation = _newest_with(path, [generation, *older], keys) or generation
             backup_keys = confirm_backup(keys, generation)
         except NoBackup as error:
             raise OSError(str(error)) from error
@@ -75,11 +77,15 @@ def restore_path(
             raise OSError(f"{error}. {OLDER_BACKUP_HINT}") from error
         if catalog.chain[-1].inode.path != path:
             problem = f"{path} is not in {generation}"
-            if not (older := _older(backups, generation)):
+            if not (older or other_lines):
                 raise FileNotFoundError(f"{problem}; to use another backup, specify its directory")
             if not searches and (found := _newest_with(path, older, keys)):
                 raise FileNotFoundError(
                     f"{problem}. The newest backup that has it is {found}; add --search to use it"
+                )
+            if found := _newest_with(path, other_lines, keys):
+                raise FileNotFoundError(
+                    f"{problem}. Only another copy or an abandoned state of this store has it; specify {found}"
                 )
             raise FileNotFoundError(f"{problem}, nor in any older backup that could be read")
         # Other nodes are never asked, because their addresses would come from the backup.
@@ -93,15 +99,17 @@ def restore_path(
             restore_into_node(config, generation, catalog, reader, overwrite, failures)
 
 
-def _older(backups: Path, selected: Path) -> list[Path]:
-    """Return the other backups of the same store, newest first."""
-    store_id, nodes = read_manifest(selected).store_id, set()
+def _older(backups: Path, selected: Path) -> tuple[list[Path], list[Path]]:
+    """Return the other backups of the same store, newest first: those of the same line, and the rest."""
+    own, nodes = read_manifest(selected), set()
     for generation in generations(backups):
         with suppress(NoBackup):
             nodes.add(read_manifest(generation).instance_id)
     # Each node numbers its own backups, so only the clock orders those of different nodes.
-    series = [reversed(history(backups, node, store_id).items()) for node in sorted(nodes)]
-    return [each for each, _ in heapq.merge(*series, key=lambda item: -item[1].at) if each != selected]
+    series = [reversed(history(backups, node, own.store_id).items()) for node in sorted(nodes)]
+    found = [item for item in heapq.merge(*series, key=lambda item: -item[1].at) if item[0] != selected]
+    ancestors = [each for each, about in found if is_ancestor(about, own)]
+    return ancestors, [each for each, about in found if not is_ancestor(about, own)]
 
 
 def _newest_with(path: str, candidates: Sequence[Path], keys: Keyring) -> Path | None:
@@ -136,7 +144,7 @@ def _select(backups: Path, config: Config | None, is_for_node: bool) -> Path:
     nodes = [CLUSTER, *(each.instance_id for each in manifests if each.instance_id != CLUSTER)]
     own = None if config is None else config.instance_discovery.instance_id
     generation = select_backup(
-        backups, own if own and own in nodes else nodes[-1], now, next(iter(stores), None), TERMINAL
+        backups, own if own and own in nodes else nodes[-1], now, next(iter(stores), None), RECORDED_WARNINGS
     )
     others = other_store_warnings(backups, read_manifest(generation).store_id)
     for warning in (*future_date_warnings(backups, now), *others):

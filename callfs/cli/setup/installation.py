@@ -29,7 +29,7 @@ from callfs.config.rules import has_peers
 from callfs.config.schema import Config
 from callfs.config.secret import Secret
 from callfs.config.sources import ConfigurationError
-from callfs.offline.lineage import restore_record
+from callfs.offline.lineage import restore_record, trial_record
 from callfs.offline.reporting import CommandFailed
 from callfs.runtime.quantities import seconds_from_text
 
@@ -85,7 +85,7 @@ class Installation:
     @property
     def trial_record(self) -> Path:
         """The file that exists from a trial's restore until its promotion has succeeded."""
-        return self.config_file.with_name(".trial-backups")
+        return trial_record(self.config_file)
 
     @property
     def data_directories(self) -> list[Path]:

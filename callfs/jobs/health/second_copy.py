@@ -39,7 +39,7 @@ class SecondCopy(msgspec.Struct):
     @property
     def next_step(self) -> str:
         """What the owner should do."""
-        return f"if this is the server to keep, stop the other one, and run {self.command}"
+        return f"if this is the server to keep, stop any other copy, and run {self.command}"
 
 
 def record_second_copy(config: Config, backups: Path, found: SecondCopy | None) -> None:

@@ -26,6 +26,7 @@ from callfs.offline.backup.concurrent_check import ConcurrentCheck
 from callfs.offline.backup.schedule import VerificationSchedule
 from callfs.offline.blob_tree import BlobTree
 from callfs.offline.catalog import Inventory
+from callfs.offline.continuity import Copy, place
 from callfs.offline.durability import sync_tree
 from callfs.offline.generation import (
     IDENTITY,
@@ -43,7 +44,7 @@ from callfs.offline.generation import (
     version_for,
 )
 from callfs.offline.keys import NO_KEYS, BackupKeys, confirm_backup, confirm_store, read_encryption
-from callfs.offline.lines import Copy, place, previous_of
+from callfs.offline.lines import previous_of
 from callfs.offline.reporting import CommandFailed, Total
 from callfs.offline.saved_secrets import SavedSecrets
 from callfs.offline.saved_settings import SettingsOrder, settings_digest

@@ -22,9 +22,10 @@ from msgspec.structs import asdict, replace
 from callfs.offline.backup.retention import select_kept
 from callfs.offline.choice import comparable, passed_over, refusal
 from callfs.offline.claims import Claim, installations_in
+from callfs.offline.continuity import Copy, place
 from callfs.offline.generation import CLUSTER, About, Line, Periods
 from callfs.offline.lineage import ORIGINAL
-from callfs.offline.lines import Copy, acting_as, choose, heads, is_diverged, is_same_line, may_expire, place
+from callfs.offline.lines import acting_as, choose, heads, is_diverged, is_same_line, may_expire
 from callfs.offline.offsite import line_tags
 from callfs.offline.reporting import SILENT, CommandFailed, Reporter
 from callfs.storage.findings import time_text

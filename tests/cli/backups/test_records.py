@@ -106,7 +106,6 @@ def test_the_advice_does_not_count_a_backup_that_is_held_back(tmp_path, monkeypa
         (each / node.blob("/lost").relative_to(node.root)).unlink()
     monkeypatch.setattr(space, "_free", lambda _: 0)
     monkeypatch.setattr(space, "_reserve", lambda _: needed)
-    monkeypatch.setattr(pruning, "exit_on_signals", lambda _: None)
     order = Order(
         directory=node.backups,
         instance_id=node.name,

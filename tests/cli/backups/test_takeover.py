@@ -6,9 +6,10 @@ import random
 import pytest
 
 from callfs.fs.changes.position import Position
+from callfs.offline.continuity import Copy
 from callfs.offline.generation import CLUSTER, About, Periods
 from callfs.offline.lineage import Lineage
-from callfs.offline.lines import Copy, is_diverged
+from callfs.offline.lines import is_diverged
 from callfs.offline.offsite.snapshots import (
     next_snapshot,
     parse_snapshots,

@@ -18,6 +18,7 @@ from callfs.cli.setup.installation import Installation
 from callfs.cli.setup.questions import Interview
 from callfs.cli.setup.settings import Answers
 from callfs.config.schema import TRIAL
+from callfs.offline.generation import backups_of
 from callfs.offline.reporting import CommandFailed
 from callfs.runtime.durable_files import replace_durably
 
@@ -68,6 +69,11 @@ def promotion_warnings(installation: Installation, answers: Answers) -> Iterator
         "the trial keeps the changes that were made on it, and lacks those of the old server since the restored "
         "backup; for a newer backup, move the data away and restore again instead"
     )
+    if (directory := answers.backup_directory) is not None and (store_id := present_store(installation.config)):
+        backups = backups_of(directory, store_id)
+        newest = max(backups, key=lambda each: backups[each].at, default=None)
+        such = "" if newest is None else f", whose newest is {newest}"
+        yield f"this server takes over, so restores no longer use the old server's backups{such}"
     if bucket := installation.config.backend.s3_bucket_name:
         yield f"this server takes over the bucket {bucket}; if the old one still runs, both will lose files"
     if answers.repository is not None:
