@@ -129,11 +129,11 @@ class Destination:
     def changes(self, name):
         return self.contents[name][1]
 
-    def back_up(self, store, keep=2, is_forced=False, node=NODE):
+    def back_up(self, store, keep=2, is_forced=False, node=NODE, may_lag=False):
         """Return the name of the new backup, and whether the store has diverged."""
         earlier = [each.position for each in self.manifests().values() if each.instance_id == node]
         position = run(read_position(store, reversed(earlier)))
-        state = Copy(run(read_lineage(store)), position, False, lambda point: run(has_other_entry(store, point)))
+        state = Copy(run(read_lineage(store)), position, may_lag, lambda point: run(has_other_entry(store, point)))
         about = About(instance_id=node, store_id=store.store_id, at=store.now(), version=version_for(node, False))
         name, about = self._add(about, state, keep, is_forced)
         self.contents[name] = store.export(position), list(store.changes)

@@ -200,3 +200,29 @@ def test_a_rewind_does_not_make_a_diverged_store_the_owner(new_place):
     place.back_up(original.write())
     assert place.back_up(clone)[1]
     assert place.back_up(clone.rewound_to(clone))[1]
+
+
+def test_a_replica_that_lags_has_not_diverged_unless_it_has_gone_another_way(new_place):
+    world, place = new_place()
+    store = world.new_store()
+    lagging = store.clone()
+    newest, _ = place.back_up(store.write().start().start())
+    behind, is_diverged = place.back_up(lagging, keep=1, may_lag=True)
+    assert (is_diverged, place.choose()) == (False, (newest, {behind}))
+    caught_up, is_diverged = place.back_up(store, keep=1, may_lag=True)
+    assert (is_diverged, set(place.manifests())) == (False, {caught_up})
+    assert place.back_up(lagging.start(), may_lag=True)[1]
+
+
+def test_two_copies_that_send_at_the_same_moment_keep_both_snapshots():
+    place = Repository(world := World(random.Random(0)))
+    one = world.new_store()
+    place.back_up(one)
+    other, before = one.clone().start(), dict(place.tags)
+    first, _ = place.back_up(one.write())
+    sent, place.tags = place.tags, before
+    place.back_up(other.write())
+    place.tags = sent | place.tags
+    for _ in range(3):
+        second, is_diverged = place.back_up(other.start().start().start().start(), keep=1)
+        assert (is_diverged, place.choose()) == (False, (None, {first, second}))

@@ -104,8 +104,8 @@ def _report_kept(new: About, backups: Sequence[About], removal: Callable[[list[A
     related = [each for each in backups if any(each is end or is_same_line(each, end) for end in ends)]
     if kept := [each for each in related if not may_expire(new, each)]:
         TERMINAL.warn(
-            f"Kept {count_text(len(kept), 'backup')} from another copy or an abandoned state of this store. Once you "
-            f"no longer need {'it' if len(kept) == 1 else 'them'}, run: {removal(kept)}"
+            f"Kept {count_text(len(kept), 'backup')} from another copy or an abandoned state of this store. Once "
+            f"you no longer need {'it' if len(kept) == 1 else 'them'}, run: {removal(kept)}"
         )
 
 
