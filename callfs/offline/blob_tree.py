@@ -55,6 +55,7 @@ class BlobTree:
     :param keys: the confirmed keys.
     :param key: the number of the key with which a backup encrypts the blobs that have none, or 0.
     :param owner: the user and group IDs that root gives to added blobs, instead of those of their sources.
+    :ivar may_link: whether :meth:`add_verified` may share a file with its source.
     """
 
     def __init__(
@@ -63,6 +64,7 @@ class BlobTree:
         self.directory = directory
         self.keys = keys or Keyring()
         self.key = key
+        self.may_link = True
         self._owner = owner
         self._created: set[str] = set()
 
@@ -247,7 +249,7 @@ class BlobTree:
             if self._needs_conversion(blob_id, source):
                 self._convert(source, temporary)
             elif self._owner is None or is_readable_by_owner(source, self._owner[0]):
-                _link_or_copy(source, temporary)
+                (_link_or_copy if self.may_link else _copy)(source, temporary)
             else:
                 _copy_for(self._owner, source, temporary)  # a link would share its owner with the source
         except OSError:
@@ -310,7 +312,11 @@ def _link_or_copy(source: Path, target: Path) -> None:
         os.link(source, target, follow_symlinks=False)
     except OSError:
         # The source is on another disk or owned by another user, or the file system has no hard links.
-        shutil.copy2(source, target, follow_symlinks=False)
-        if os.geteuid() == 0:
-            owner = os.lstat(source)
-            os.chown(target, owner.st_uid, owner.st_gid, follow_symlinks=False)
+        _copy(source, target)
+
+
+def _copy(source: Path, target: Path) -> None:
+    shutil.copy2(source, target, follow_symlinks=False)
+    if os.geteuid() == 0:
+        owner = os.lstat(source)
+        os.chown(target, owner.st_uid, owner.st_gid, follow_symlinks=False)

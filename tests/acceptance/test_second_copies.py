@@ -142,6 +142,12 @@ def test_a_clone_has_its_own_line(copies):
     assert (names, newer in messages) == ({"common", "clone"}, True)
 
 
+def test_a_trial_shares_no_file_with_its_source(copies):
+    copies.back_up(put(copies.original, "file"))
+    run("restore", trial := copies.empty(server={"trial": True}), copies.backups)
+    assert [each.stat().st_nlink for each in trial.blobs()] == [1]
+
+
 def test_a_search_stays_on_its_line(copies):
     def search(path, status):
         target = copies.folder / "found"

@@ -138,4 +138,8 @@ def _target(config: Config, generation: Path, manifest: About, keys: Keyring) ->
             f"{generation} is a backup of node {manifest.instance_id}, but this node is {instance_id}; set "
             f"instance_discovery.instance_id to {manifest.instance_id}, or specify a backup of this node"
         )
-    return None if root is None else RestoreTarget(root, read_identity(generation), keys)
+    if root is None:
+        return None
+    # Damage to a trial's blobs must not reach the original's backups. A download in the data directory is its own.
+    may_link = not config.server.trial or generation.resolve().is_relative_to(root.resolve())
+    return RestoreTarget(root, read_identity(generation), keys, may_link)

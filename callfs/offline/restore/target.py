@@ -42,12 +42,13 @@ class RestoreTarget:
     :param path: the path of the data directory.
     :param identity: the identity that the directory had at backup time and will have again.
     :param keys: the confirmed keys of the blobs to restore.
+    :param may_link: whether the blobs may be hard links into the backup.
     :ivar is_new: whether the directory had no identity, because it was empty or its restore was interrupted.
     :ivar restored: the blobs that were restored.
     :ivar lost: the blobs that are needed, but are missing or damaged in the backup.
     """
 
-    def __init__(self, path: Path, identity: Identity, keys: Keyring | None = None) -> None:
+    def __init__(self, path: Path, identity: Identity, keys: Keyring | None = None, may_link: bool = True) -> None:
         self.root = DataDirectory(path, secrets.token_bytes)
         self.is_new = False
         self.restored = Total("blob")
@@ -56,6 +57,7 @@ class RestoreTarget:
         self._marker = self._path / _MARKER
         self._identity = identity
         self._blobs = BlobTree(self._path / BLOBS, keys, owner=intended_owner(self._path))
+        self._blobs.may_link = may_link
         self._is_resumed = False
         self._descriptor: int | None = None
 
