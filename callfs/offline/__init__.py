@@ -8,6 +8,7 @@ Backup, restore, export and salvage. They read metadata and content directly, an
 - ``lineage``, ``claims``: the installation that a restore creates, and its right to the backups
 - ``continuity``: decides whether a store has diverged from its backups
 - ``lines``: decides what each copy of a store may expire, and which copy a restore uses
+- ``source``: the newest backups at the source of a restore
 - ``choice``: selects the backup to restore from a directory
 - ``blob_tree``: a directory of hard-linked or copied blobs
 - ``keys``: confirms a command's encryption keys

@@ -9,6 +9,7 @@ The on-disk layout of one backup: a self-contained directory with all data of a 
         metadata.jsonl    the metadata, in the format of "callfs metadata export"
         secrets.json      the secrets that links and, optionally, S3 keys depend on
         settings-<key>    optionally, the encrypted settings with all secrets
+        source.json       in a downloaded backup, the positions of the repository's newest snapshots
         damage-found      exists if the next backup must read all content
         blobs/<2>/<id>    the content; unchanged blobs are hard links into the previous backup
 
@@ -42,6 +43,7 @@ IDENTITY = "identity.json"
 BLOBS = "blobs"
 SECRETS = "secrets.json"
 MANIFEST = "backup.json"
+SOURCE = "source.json"
 DAMAGE_MARK = "damage-found"
 
 _NAME = re.compile(r"\d{4}-\d\d-\d\dT\d{6}Z(-\d+)?")

@@ -24,7 +24,6 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from callfs.offline.generation import About
-from callfs.offline.lineage import Seen
 
 _RECENT_BACKUPS = 3
 """A second writer counts as active for this many backups, because two nightly jobs do not alternate strictly."""
@@ -91,12 +90,6 @@ def is_other_branch(head: About, own: About) -> bool:
 def is_superseded(head: About, backups: Sequence[About]) -> bool:
     """Return whether a later line has begun from the head of a line."""
     return any(is_inherited(head, each) for each in heads(backups))
-
-
-def seen_in(backups: Sequence[About]) -> Seen:
-    """Return what a restore records about the backups at its source."""
-    positions = tuple(each.position for each in heads(backups) if each.position.epochs)
-    return Seen(positions, 0 if positions or not backups else backups[-1].at)
 
 
 def acting_as(series: Sequence[About], number: int | None) -> About:

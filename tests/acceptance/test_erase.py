@@ -482,9 +482,7 @@ def test_nothing_stays_in_the_bucket_of_diskless_nodes(tmp_path, request):
         neighbor = Customer(app, NEIGHBOR)
         app.files.mkdir(NEIGHBOR)
         neighbor.begin_uploads(second)
-        assert {"live file", f"link chunk {second.host}"} <= eve.found_in(
-            [bucket.read(key) for key in bucket.blobs()]
-        )
+        assert {"live file", f"link chunk {second.host}"} <= eve.found_in(bucket.contents())
         assert app.files.erase(EVE).pending == ()
-        objects = [bucket.read(key) for key in bucket.blobs()]
+        objects = bucket.contents()
         assert (eve.found_in(objects), neighbor.found_in(objects)) == (set(), set(neighbor.markers))

@@ -122,6 +122,21 @@ def test_a_takeover_and_its_reversal(site, new_node):
     assert "another installation" in run("backup", site, new, status=1)
 
 
+def test_only_a_restore_that_has_seen_the_newest_snapshot_takes_over(site, new_node):
+    monday = site.back_up()["snapshot"]
+    run("restore", site, drill := new_node())
+    put(site.node, "/tuesday", b"new")
+    tuesday = site.back_up()["snapshot"]
+    assert "lacks changes" in run("backup", site, drill, "--keep=1", status=1)
+    assert "is not restored" in run("restore", site, new_node(), "--to", site.node.folder / "out")
+    assert (site.node.folder / "out/tuesday").exists()
+    assert (site.back_up()["ok"], site.finding()["code"]) == (True, "backup_second_writer")
+
+    run("restore", site, older := new_node(), "--snapshot", monday)
+    assert "has taken over" in run("backup", site, older, "--keep=1")
+    assert (len(ids(site)), {monday, tuesday} & set(ids(site))) == (3, set())
+
+
 @pytest.mark.postgres
 @pytest.mark.moto
 def test_nodes_without_disks_take_over(site, new_node):

@@ -24,9 +24,10 @@ from callfs.offline.choice import select_backup
 from callfs.offline.continuity import Copy, place
 from callfs.offline.generation import MANIFEST, About, NoBackup, Periods, backups_of, name_for, version_for
 from callfs.offline.lineage import as_new_installation, read_lineage
-from callfs.offline.lines import is_diverged, may_expire, seen_in
+from callfs.offline.lines import is_diverged, may_expire
 from callfs.offline.offsite import snapshots
 from callfs.offline.reporting import CommandFailed, Reporter
+from callfs.offline.source import seen_in
 from callfs.paths import HIDDEN_PREFIX
 
 DAY = 86_400_000_000

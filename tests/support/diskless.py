@@ -8,6 +8,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
+from botocore.exceptions import ClientError
+
 from tests.support.s3 import shared_server
 
 
@@ -66,6 +68,17 @@ class RecordedBucket:
     def blobs(self):
         """Return the keys of all blobs, oldest first."""
         return sorted(self.server.keys(f"{self.prefix}blobs/"), key=lambda key: key.rpartition("/")[2])
+
+    def contents(self):
+        """Return the content of each blob. The nodes may delete a replaced one after it is listed."""
+        found = []
+        for key in self.blobs():
+            try:
+                found.append(self.read(key))
+            except ClientError as error:
+                if error.response["Error"]["Code"] != "NoSuchKey":
+                    raise
+        return found
 
     def read(self, key):
         return self.server.client().get_object(Bucket=self.server.bucket, Key=key)["Body"].read()

@@ -25,14 +25,14 @@ from callfs.offline.backup.verify import verify_backups
 from callfs.offline.catalog import open_backup
 from callfs.offline.generation import NoBackup, name_for, read_manifest
 from callfs.offline.keys import confirm_backup
-from callfs.offline.lineage import Seen
-from callfs.offline.lines import is_ancestor, seen_in
+from callfs.offline.lines import is_ancestor
 from callfs.offline.offsite.download import Download, fetch, noting_damage, workspace
 from callfs.offline.offsite.repository import Repository, has_backend, with_files_beside
 from callfs.offline.offsite.restic import Restic
 from callfs.offline.offsite.snapshots import Snapshot, manifests_of, select_snapshot, series_of
 from callfs.offline.offsite.transfer import list_snapshots
 from callfs.offline.reporting import CommandFailed
+from callfs.offline.source import note_source
 from callfs.runtime.clock import system_clock
 from callfs.runtime.disk_check import require_disk
 
@@ -58,8 +58,8 @@ class RemoteBackup:
     wanted: str | None
     directory: Path
 
-    def fetch_all(self, config: Config, allows_damage: bool) -> tuple[Path, Seen]:
-        """Download and verify the whole backup. Return it, and the newest snapshots."""
+    def fetch_all(self, config: Config, allows_damage: bool) -> Path:
+        """Download and verify the whole backup, and return it."""
         with self._open() as (restic, directory):
             if (pid := running_pid(config)) is not None:
                 raise CommandFailed(f"the daemon is running (pid {pid}); stop it first. Nothing was downloaded")
@@ -73,6 +73,7 @@ class RemoteBackup:
             about = read_manifest(generation)
             if (about.store_id, about.at) != (snapshot.about.store_id, snapshot.about.at):
                 raise CommandFailed(f"{generation} is another backup; move it away, or name another directory")
+            note_source(generation, manifests_of(snapshot.about, snapshots))
             if os.geteuid() == 0 and (owner := directory.stat().st_uid):
                 with suppress(KeyError):
                     adopt(directory, [generation.name], pwd.getpwuid(owner))
@@ -82,7 +83,7 @@ class RemoteBackup:
                     "--snapshot, or restore everything else with --allow-damage. To download it again, remove "
                     f"{generation}"
                 )
-            return generation, seen_in(manifests_of(snapshot.about, snapshots))
+            return generation
 
     @contextmanager
     def fetching_path(self, path: str, searches: bool, is_for_node: bool) -> Iterator[Path]:

@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any
 
 import click
-import msgspec
 from twisted.python.threadpool import ThreadPool
 
 from callfs.cli.backups.from_repository import RemoteBackup
@@ -44,7 +43,6 @@ from callfs.offline.generation import (
     read_manifest,
 )
 from callfs.offline.keys import confirm_directory
-from callfs.offline.lineage import Seen
 from callfs.offline.reporting import CommandFailed
 from callfs.offline.restore.base import RestoreOptions
 from callfs.offline.restore.bucket import BucketTarget
@@ -75,13 +73,6 @@ class _BackupDirectory(click.Path):
             return super().convert(value, param, ctx)
         except click.BadParameter as error:
             self.fail(f"{error.message} DIR is a backup on this machine.\n{history_hint(str(value))}", param, ctx)
-
-
-def _parse_seen(_context: click.Context, _parameter: click.Parameter, text: str | None) -> Seen:
-    try:
-        return Seen() if text is None else msgspec.json.decode(text, type=Seen)
-    except msgspec.DecodeError as error:
-        raise click.BadParameter(str(error)) from None
 
 
 @click.command()
@@ -129,7 +120,6 @@ def _parse_seen(_context: click.Context, _parameter: click.Parameter, text: str 
 )
 @click.option("--snapshot", metavar="ID", help="With --offsite: the snapshot to restore, instead of the newest.")
 @click.option("--allow-damage", is_flag=True, help="With --offsite: continue if some files are damaged there.")
-@click.option("--seen", hidden=True, callback=_parse_seen)  # "callfs setup" has downloaded the backup itself
 @click.argument("folder", metavar="DIR", type=_BackupDirectory(exists=True, file_okay=False, path_type=Path))
 @json_report()
 def restore(
@@ -146,7 +136,6 @@ def restore(
     offsite: Path | None,
     snapshot: str | None,
     allow_damage: bool,
-    seen: Seen,
 ) -> None:
     """
     Restore this node, or some files, from the backup DIR or from the newest backup in DIR.
@@ -214,8 +203,8 @@ def restore(
         raise
     keys = command_keys(loaded.config)
     if remote is not None:
-        folder, seen = remote.fetch_all(loaded.config, allow_damage)
-    options = RestoreOptions(deep, frozenset(() if nodes is None else nodes.split(",")), bucket_lost, seen)
+        folder = remote.fetch_all(loaded.config, allow_damage)
+    options = RestoreOptions(deep, frozenset(() if nodes is None else nodes.split(",")), bucket_lost)
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
         config: Config = loaded.config

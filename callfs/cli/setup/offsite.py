@@ -23,8 +23,6 @@ from callfs.config.schema import Config
 from callfs.encryption.keys import Keyring
 from callfs.jobs.health.offsite import read_record, record_path
 from callfs.offline.generation import name_for
-from callfs.offline.lineage import Seen
-from callfs.offline.lines import seen_in
 from callfs.offline.offsite import transfer
 from callfs.offline.offsite.download import fetch, fetch_description, noting_damage
 from callfs.offline.offsite.repository import (
@@ -40,7 +38,7 @@ from callfs.offline.offsite.repository import (
     with_files_beside,
 )
 from callfs.offline.offsite.restic import Restic
-from callfs.offline.offsite.snapshots import Snapshot, manifests_of, select_snapshot, series_of
+from callfs.offline.offsite.snapshots import Snapshot, select_snapshot, series_of
 from callfs.offline.reporting import CommandFailed, Reporter
 from callfs.runtime.durable_files import replace_durably
 
@@ -281,16 +279,15 @@ def summary(repository: Repository, config: Config, config_file: Path) -> Iterat
         yield "Before a restore, install them for both root and that user."
 
 
-def find_snapshot(repository: Repository, wanted: str | None, report: Reporter) -> tuple[Snapshot, Seen]:
+def find_snapshot(repository: Repository, wanted: str | None, report: Reporter) -> Snapshot:
     """
-    Return the snapshot to restore and the newest ones, and warn of those that it passes over. Nothing is changed.
+    Return the snapshot to restore, and warn of those that it passes over. Nothing is changed.
 
     :raises WrongAnswer: the repository cannot be opened, or has no such snapshot.
     """
     with _wrong_answer(f"cannot restore from {repository}: "):
         snapshots = transfer.list_snapshots(Restic(repository, seconds=_PROBE_SECONDS, is_probe=True), report)
-        chosen = select_snapshot(snapshots, wanted, None, report)
-    return chosen, seen_in(manifests_of(chosen.about, snapshots))
+        return select_snapshot(snapshots, wanted, None, report)
 
 
 def snapshots_like(repository: Repository, snapshot: Snapshot) -> list[Snapshot]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
@@ -17,16 +16,16 @@ from callfs.metadata.storage.encryption import NO_ENCRYPTION
 from callfs.model import BlobRef, Instance, LocalPlacement, Placement, S3Placement
 from callfs.offline.backup.verify import check_origin
 from callfs.offline.catalog import File, Inventory, needs_bucket
-from callfs.offline.generation import OLDER_BACKUP_HINT, NoBackup, backups_of, read_manifest
+from callfs.offline.generation import OLDER_BACKUP_HINT, NoBackup, read_manifest
 from callfs.offline.keys import confirm_backup, confirm_store
-from callfs.offline.lineage import Seen, as_new_installation
-from callfs.offline.lines import seen_in
+from callfs.offline.lineage import as_new_installation
 from callfs.offline.new_store import NewStore, with_hold
 from callfs.offline.reporting import CommandFailed, Environment
 from callfs.offline.restore.bucket import BucketTarget, Entry
 from callfs.offline.restore.cluster_content import ClusterContent
 from callfs.offline.restore.placement import NewPlacement
 from callfs.offline.restore.target import PAGE_SIZE, UNRELATED_METADATA, RestoreTarget
+from callfs.offline.source import seen_at_source
 from callfs.runtime.in_flight import map_in_order
 from callfs.runtime.quantities import count_text
 from callfs.storage.display import former_path
@@ -40,13 +39,11 @@ class RestoreOptions:
     :param deep: whether to verify existing content, and replace it if it is damaged.
     :param nodes: the nodes onto which a cluster backup is restored, if not all of its own.
     :param is_bucket_lost: whether the bucket has lost its content. A new store with disks then gets it on those.
-    :param seen: the newest snapshots in the repository, if the backup was downloaded from one.
     """
 
     deep: bool = False
     nodes: frozenset[str] = frozenset()
     is_bucket_lost: bool = False
-    seen: Seen = Seen()
 
 
 class Restore:
@@ -171,7 +168,9 @@ class Restore:
             raise CommandFailed(UNRELATED_METADATA if isinstance(error, Conflict) else str(error)) from error
         if self._fills_bucket:  # no daemon uses the store before it is finished, so none finds objects missing
             await self._fill_bucket(self._saved_objects())
-        records = as_new_installation(self._scan().records(), await self._in_thread(self._seen))
+        records = as_new_installation(
+            self._scan().records(), await self._in_thread(seen_at_source, self._generation)
+        )
         if self._placement is not None:
             records = self._placement.records(records)
         has_blobs = target is not None and target.root.has_blobs()
@@ -182,15 +181,6 @@ class Restore:
         self.encryption = await confirm_store(self._keys, self._store)
         self.has_imported = True
         self._report_metadata()
-
-    def _seen(self) -> Seen:
-        """Return the newest backups at the source, of which the restored one may be an older neighbor."""
-        backups = [self._manifest]
-        with suppress(OSError):
-            backups = (
-                list(backups_of(self._generation.resolve().parent, self._manifest.store_id).values()) or backups
-            )
-        return seen_in(backups) + self._options.seen
 
     def _require_importable(self) -> None:
         """Raise :class:`CommandFailed` if this kind of backup cannot start a new store with these options."""

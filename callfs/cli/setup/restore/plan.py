@@ -16,8 +16,6 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-import msgspec
-
 from callfs.cli.setup import checks, encryption, offsite, systemd
 from callfs.cli.setup.backups import Retention, adopt, disk_warnings, hand_over
 from callfs.cli.setup.installation import Installation
@@ -242,8 +240,6 @@ class RestorePlan:
         if source.fingerprints and not checks.may_access(installation.account, "-r", installation.key_file):
             encryption.provide_key_file(installation.key_file, installation.account.pw_gid)
         arguments = ["restore", str(source.generation)]
-        if source.remote is not None:
-            arguments += ["--seen", msgspec.json.encode(source.seen).decode()]
         if self._options.bucket_lost:
             arguments.append("--bucket-lost")
         if self._target.is_restored:

@@ -35,13 +35,13 @@ from callfs.offline.generation import (
     read_manifest,
 )
 from callfs.offline.keys import confirm_backup
-from callfs.offline.lineage import Seen
 from callfs.offline.lines import is_diverged, is_same_line
 from callfs.offline.offsite.repository import Repository
 from callfs.offline.offsite.snapshots import Snapshot
 from callfs.offline.reporting import CommandFailed, Reporter
 from callfs.offline.saved_secrets import SavedSecrets, read_secrets, secrets_of
 from callfs.offline.saved_settings import SavedSettings, has_settings, read_recovery_key, read_settings
+from callfs.offline.source import note_source
 
 
 class ScheduledBackup(NamedTuple):
@@ -58,7 +58,6 @@ class Source:
     :param scratch: an empty directory that outlives this object.
     :ivar generation: the backup. Until :meth:`download`, a snapshot has only its small files there.
     :ivar remote: the repository and the snapshot, if the backup is off-site.
-    :ivar seen: the newest snapshots in that repository.
     :ivar recovery_file: the recovery file that was read, if any.
     :ivar settings: the old server's settings, if they are available.
     :ivar scheduled: this backup if the timer made it, or else the newest such neighbor with readable settings.
@@ -71,7 +70,6 @@ class Source:
     ) -> None:
         self._options, self._installation, self._prompter, self._report = options, installation, prompter, report
         self.remote: tuple[Repository, Snapshot] | None = None
-        self.seen = Seen()
         self.recovery_file: Path | None = None
         self.generation = self._find(options.restore or "", scratch)
         self.about = read_manifest(self.generation)
@@ -177,8 +175,7 @@ class Source:
         if offsite.is_repository(text):
             # Root runs restic here, so the saved variables do not count: they may come from a backup.
             repository = offsite.ask_repository(text, options.offsite_credentials, is_restore=True)
-            snapshot, self.seen = offsite.find_snapshot(repository, options.snapshot, self._report)
-            self.remote = repository, snapshot
+            self.remote = repository, offsite.find_snapshot(repository, options.snapshot, self._report)
             offsite.download_description(*self.remote, scratch)
             return scratch
         directory = Path(os.path.realpath(os.path.expanduser(text)))
@@ -299,12 +296,13 @@ class Source:
         if not self.generation.exists() or read_manifest(self.generation) != self.about:
             offsite.download(*self.remote, directory, self.keyring, self._report)
             self.verify()
-            return
-        try:
-            self.verify()
-        except (CommandFailed, NoBackup) as error:
-            error.add_note(f"{self.generation} already existed. To download it again, move it away.")
-            raise
+        else:
+            try:
+                self.verify()
+            except (CommandFailed, NoBackup) as error:
+                error.add_note(f"{self.generation} already existed. To download it again, move it away.")
+                raise
+        note_source(self.generation, list(self.backups.values()))
 
     def verify(self) -> None:
         """
