@@ -19,6 +19,7 @@ from callfs.offline.offsite.snapshots import select_snapshot
 from callfs.offline.reporting import CommandFailed
 from tests.support.advice import follows_advice
 from tests.support.daemon import Daemon, callfs
+from tests.support.restic import create_repository
 from tests.support.s3_api import new_bucket, s3_client, s3_endpoint, s3_settings
 from tests.support.waiting import eventually
 
@@ -108,7 +109,7 @@ def test_a_failure_is_reported_until_its_cause_is_corrected(site, tmp_path):
         assert (site.finding()["alarm"], cause in site.finding()["text"]) == ("offsite_backup", True)
         assert site.finding("backup")["code"] not in ("backup_failed", "backup_job_failed")
         site.file.unlink(missing_ok=True)
-    site.use(repository).run("init")
+    site.use(create_repository(repository, PASSWORD))
 
     environment = {**restic.repository.variables, "PATH": os.environ["PATH"]}
     with subprocess.Popen(
@@ -125,7 +126,7 @@ def test_a_failure_is_reported_until_its_cause_is_corrected(site, tmp_path):
     assert site.back_up("--keep=1", "--verify-every=1")["exit_status"] == 1
     assert "new repository" in site.finding()["next_step"]
     assert len(os.listdir(repository / "snapshots")) == 2
-    site.use(tmp_path / "new").run("init")
+    site.use(create_repository(tmp_path / "new", PASSWORD))
     assert (site.back_up()["ok"], site.finding()["alarm"]) == (True, None)
 
     (record,) = site.node.root.glob(".offsite-backup-*")

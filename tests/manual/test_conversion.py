@@ -14,6 +14,7 @@ from tests.support.advice import follows_advice
 from tests.support.machine import CONFIG
 from tests.support.manual import block
 from tests.support.pebble import Pebble
+from tests.support.restic import create_repository
 
 pytestmark = pytest.mark.timeout(400)
 
@@ -78,7 +79,8 @@ def host_key(machine):
 def test_growing_keeps_everything(first, new_machine):
     first.run("mkdir /opt/monitor; python3 -m http.server -d /opt/monitor --bind 127.0.0.1 81 >/dev/null 2>&1 &")
     first.wait_for("curl -s 127.0.0.1:81")
-    first.run("install -d -o callfs /mnt/far")
+    create_repository(first.path("/mnt/far"), "a-long-password-for-restic")
+    first.run("chown -R callfs /mnt/far")
     first.write("/run/restic", "RESTIC_PASSWORD=a-long-password-for-restic\n")
     first.configure({"notifications": {"heartbeat_url": "http://127.0.0.1:81/"}})
     first.run(

@@ -21,6 +21,7 @@ from tests.support.home_server import BACKUPS, PASSWORD
 from tests.support.machine import CONFIG
 from tests.support.manual import block
 from tests.support.namespaces import RoutedClient
+from tests.support.restic import create_repository
 from tests.support.share import Share
 from tests.support.waiting import eventually
 
@@ -88,6 +89,9 @@ class Life:
 
     def set_up(self):
         server = self.server = self.new_server("10.0.0.1", 741)
+        create_repository(self.offsite.path("/opt/repository"), PASSWORD)
+        upload = "call -k -T $each https://127.0.0.1:8443/v1/files/backups/$each"
+        self.offsite.run(f"cd /opt/repository; for each in config keys/*; do {upload}; done")
         server.write("/root/offsite.crt", self.offsite.read("/opt/tls.crt"))
         variables = f"RESTIC_PASSWORD='{PASSWORD}'\nRESTIC_CACERT=/root/offsite.crt\nAWS_ACCESS_KEY_ID=owner\n"
         server.write("/root/restic", f"{variables}AWS_SECRET_ACCESS_KEY={self.offsite.key[::-1]}\n")

@@ -8,6 +8,7 @@ from tests.manual.test_setup import SELF_SIGNED, fail, on_first
 from tests.manual.test_setup_restore import add_file, reinstall
 from tests.support.advice import follows_advice
 from tests.support.manual import block
+from tests.support.restic import create_repository
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -20,7 +21,9 @@ SOURCE_STATE = f"find {BACKUPS} {REPOSITORY} -printf '%p %U %s %C@\\n' | sort"
 def spare(machine):
     """A new system with the backups of a server that has a webhook, notifications and a heartbeat."""
     machine.write("/run/password", "correct horse battery\n")
-    machine.run(f"mkdir -p /mnt/usb /mnt/backup; mount -t tmpfs nas /mnt/backup; install -d -o callfs {REPOSITORY}")
+    machine.run("mkdir -p /mnt/usb /mnt/backup; mount -t tmpfs nas /mnt/backup")
+    create_repository(machine.path(REPOSITORY), "password")
+    machine.run(f"chown -R callfs {REPOSITORY}")
     machine.configure({"webhooks": {"allowed_networks": ["127.0.0.1/32"]}})
     options = f"--backup-dir {BACKUPS} --recovery-file /mnt/usb/callfs.recovery --offsite {REPOSITORY}"
     machine.run(f"RESTIC_PASSWORD=password {SELF_SIGNED} {options}")
