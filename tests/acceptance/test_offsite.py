@@ -74,13 +74,15 @@ def flip(path):
 def test_nights_with_a_second_server(site, tmp_path):
     (tmp_path / "far").mkdir()
     with closing(Daemon(tmp_path / "far", s3_settings(), secure=True).start()) as far:
-        address = f"s3:{s3_endpoint(far)}/{new_bucket(s3_client(far))}"
+        address = f"s3:{s3_endpoint(far)}/{(bucket := new_bucket(s3_client(far)))}"
         access = {"AWS_ACCESS_KEY_ID": "alice", "RESTIC_CACERT": str(far.cert_path)}
         with pytest.raises(CommandFailed):
             site.use(address, AWS_SECRET_ACCESS_KEY="wrong", **access).exists()
         restic = site.use(address, AWS_SECRET_ACCESS_KEY=far.keys["alice"], **access)
         assert not restic.exists()
-        restic.run("init")
+        empty = create_repository(tmp_path / "empty", PASSWORD)
+        for each in filter(Path.is_file, empty.rglob("*")):
+            s3_client(far).put_object(Bucket=bucket, Key=str(each.relative_to(empty)), Body=each.read_bytes())
         restic.run("backup", "--tag=callfs,store=other,node=node-1,sequence=1,at=1", str(site.node.config_path))
 
         first = site.back_up("--keep=1", "--verify-every=2")

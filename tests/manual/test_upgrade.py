@@ -51,12 +51,17 @@ def package_of(machine, tree):
     return machine.path(machine.run(f"echo /opt/callfs/{tree}/lib/*/site-packages/callfs").strip())
 
 
+@pytest.fixture(scope="module")
+def old_package(tmp_path_factory):
+    return extract_release(tmp_path_factory.mktemp("released")) / "callfs"
+
+
 @pytest.fixture
-def released(bare, tmp_path):  # noqa: F811
+def released(bare, old_package):  # noqa: F811
     """A machine that runs the previous release with encryption, and has the next one unpacked."""
     machine, old = bare, create_tree(bare, OLD)
     shutil.rmtree(package := package_of(machine, OLD))
-    shutil.copytree(extract_release(tmp_path) / "callfs", package)
+    shutil.copytree(old_package, package)
     machine.run(f"chmod -R go=rX /opt/callfs; cp -a /opt/callfs/{OLD} /opt")
     machine.run(f"{SELF_SIGNED.replace('callfs', old, 1)} --backup-dir /srv/backups --saved-copy /srv/keys")
     machine.run("hash -r; seq 100000 > large; callfs put large /large")
