@@ -286,7 +286,7 @@ class ForkServer:
 
 def _for_the_interpreter(environment: Mapping[str, str]) -> dict[str, str]:
     """The variables that may be read before a program runs: all that aren't known to be read only later."""
-    read_later = ("CALLFS_", "PYTEST_", "AWS_", "XDG_", "NOTIFY_SOCKET", "TMPDIR", "BACKUP_")
+    read_later = ("CALLFS_", "PYTEST_", "AWS_", "XDG_", "NOTIFY_SOCKET", "TMPDIR", "BACKUP_", "PATH")
     return {name: value for name, value in environment.items() if not name.startswith(read_later)}
 
 
