@@ -152,7 +152,7 @@ def test_a_rolling_upgrade_from_format_4(tmp_path, settings, kind, format_4_code
                 assert client.get("/file").body == data
         assert ("node_outdated", "node-1") in status()
         assert old.terminate() == 0
-        old.environment = {}
+        old.fresh, old.environment = False, {}
         with closing(old.start().client()) as client:
             assert client.get("/file").body == data
         assert "node_outdated" not in run(new, "status", "--json")

@@ -35,7 +35,7 @@ def test_child_quotas_and_erasing_wait_for_the_last_node(tmp_path, released_code
                 admin.erase("/eve")
             assert admin.stat("/eve/avatar").size
             assert older.terminate() == 0
-            older.environment = {}
+            older.fresh, older.environment = False, {}
             older.start()
 
             def is_accepted():
@@ -65,7 +65,7 @@ def test_backups_continue_across_upgrades_and_a_downgrade(copies, released_code)
         node.fresh, node.environment = True, released
         as_released("backup", put(node.start(), f"{name}-old"), copies.backups)
         node.terminate()
-        node.environment = {}
+        node.fresh, node.environment = False, {}
         assert not copies.back_up(put(node.start(), f"{name}-new"), "--keep=9")["diverged"]
         node.terminate()
 

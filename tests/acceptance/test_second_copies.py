@@ -4,6 +4,7 @@ import json
 import shlex
 import shutil
 from contextlib import ExitStack, closing
+from functools import cached_property
 from pathlib import Path
 
 import pytest
@@ -19,16 +20,20 @@ pytestmark = pytest.mark.slow
 class Copies:
     def __init__(self, folder, stack):
         self.folder, self.backups, self._stack, self._count = folder, folder / "backups", stack, 0
-        self.original = None
-        self.original = self.empty().start()
+        self._first = None
+
+    @cached_property
+    def original(self):
+        return self.empty().start()
 
     def empty(self, **settings):
         self._count += 1
         (folder := self.folder / f"node-{self._count}").mkdir()
-        if self.original is not None:
-            settings["auth"] = self.original.settings["auth"]
+        if self._first is not None:
+            settings["auth"] = self._first.settings["auth"]
         node = self._stack.enter_context(closing(Daemon(folder, settings)))
-        node.keys = (self.original or node).keys
+        self._first = self._first or node
+        node.keys = self._first.keys
         node.write_config()
         return node
 
@@ -95,6 +100,8 @@ def shown(node, code):
 def test_a_forgotten_restore(copies):
     original = put(copies.original, "monday")
     copies.back_up(original)
+    run("restore", isolated := copies.empty(server={"trial": True}), copies.backups)
+    assert [each.stat().st_nlink for each in isolated.blobs()] == [1]
     trial = copies.restored()
     assert not copies.back_up(trial)["diverged"]
     tuesday = copies.back_up(put(original, "tuesday"), status=1)
@@ -140,12 +147,6 @@ def test_a_clone_has_its_own_line(copies):
     assert not copies.back_up(chosen)["diverged"]
     names, messages = copies.restore_files()
     assert (names, newer in messages) == ({"common", "clone"}, True)
-
-
-def test_a_trial_shares_no_file_with_its_source(copies):
-    copies.back_up(put(copies.original, "file"))
-    run("restore", trial := copies.empty(server={"trial": True}), copies.backups)
-    assert [each.stat().st_nlink for each in trial.blobs()] == [1]
 
 
 def test_a_search_stays_on_its_line(copies):

@@ -72,7 +72,6 @@ class Life:
         self.server.run(BACK_UP)
         self.server.wait_for("callfs status", within_seconds=90)
         assert "No action is needed." in self.server.output
-        self.check_restore()
 
     def check_restore(self):
         spare = self.new_machine(next(self.spare_addresses)).install()
@@ -120,11 +119,12 @@ class Life:
 
     def let_back_up(self, *copies):
         for each in copies:
+            each.run("systemctl start callfs")
             assert each.attempt(BACK_UP), "a stale copy has continued the backups"
             each.wait_for("(callfs status || true) | grep 'if this is the server to keep'", within_seconds=90)
+            each.run("systemctl stop callfs")
 
     def grow(self):
-        self.retired.run("systemctl start callfs")
         self.let_back_up(self.retired)
         self.nodes = [self.server, *grow(self.server, self.new_machine("10.0.0.4"), self.new_machine("10.0.0.5"))]
 
@@ -185,6 +185,8 @@ def test_a_store_changes_its_shape(request, new_machine, is_encrypted, rounds):
     for step in (life.set_up, life.move, life.grow, life.tier, life.change_the_provider, life.recall):
         step()
         life.work_and_check()
-    life.retired.run("echo stale | callfs put - /from-the-old-machine")
+        if step != life.recall:
+            life.check_restore()
+    life.retired.run("systemctl start callfs; echo stale | callfs put - /from-the-old-machine")
     life.let_back_up(life.forgotten, life.retired)
     assert life.check_restore().count("To restore that one instead") == 2

@@ -33,6 +33,10 @@ def spare(machine):
         {"notifications": {"urls": [f"json://{RECEIVER}/"], "heartbeat_url": f"http://{RECEIVER}/up"}}
     )
     machine.run("systemctl start callfs-backup")
+    # The trial is restored before this backup appears in the directory.
+    machine.run("echo later | callfs put - /later; systemctl start callfs-backup")
+    machine.later = machine.run(f"ls -d {BACKUPS}/2* | tail -n 1").strip()
+    machine.run(f"mv {machine.later} /mnt/backup/later")
     reinstall(machine)
     machine.run("python3 -m http.server --bind 127.0.0.1 8099 >/dev/null 2>>/run/requests &")
     machine.wait_for(f"curl -s {RECEIVER}")
@@ -60,27 +64,16 @@ def test_a_trial_affects_nothing_until_it_is_promoted(spare):
     assert (spare.run(SOURCE_STATE), spare.read("/run/requests")) == (before, "")
 
     promote = block("backup", "--promote").strip() + " --yes"
-    fail(spare, f"{on_first(spare, 'enable', 'kill -KILL $PPID; exit')} {promote}", 137, "Changes:")
+    spare.run(f"mv /mnt/backup/later {spare.later}")
+    killed = on_first(spare, "enable", "kill -KILL $PPID; exit")
+    fail(spare, f"{killed} {promote}", 137, f"whose newest is {spare.later}")
     assert f"sent to {REPOSITORY}" in spare.run(promote)
     assert "this is a trial" not in spare.output
     assert "=enabled" in spare.run(f"{TIMER_STATE}; callfs cat /from-the-trial")
-    assert spare.run(f"ls {BACKUPS}/*/settings-* {REPOSITORY}/snapshots/* | wc -l") == "6\n"
+    assert spare.run(f"ls {BACKUPS}/*/settings-* {REPOSITORY}/snapshots/* | wc -l") == "8\n"
     spare.wait_for("grep -q 'POST /webhook' /run/requests")
     spare.run("callfs status --test-notification || grep 'POST / ' /run/requests; grep /up /run/requests")
     assert spare.run("callfs setup --dry-run").startswith("Nothing to change.")
-
-
-def test_a_promotion_takes_over_from_later_backups(machine):
-    machine.write("/run/password", "correct horse battery\n")
-    machine.run("mkdir -p /mnt/usb /mnt/backup; mount -t tmpfs nas /mnt/backup")
-    machine.run(f"{SELF_SIGNED} --backup-dir {BACKUPS} --recovery-file /mnt/usb/callfs.recovery")
-    machine.run("echo later | callfs put - /later; systemctl start callfs-backup")
-    later = machine.run(f"ls -d {BACKUPS}/2* | tail -n 1").strip()
-    machine.run(f"mv {later} /mnt/backup/later")
-    reinstall(machine)
-    machine.run(f"{block('backup', '--trial').strip()} --yes; mv /mnt/backup/later {later}")
-    assert f"whose newest is {later}" in machine.run("callfs setup --promote --yes 2>&1")
-    machine.run(f"systemctl start callfs-backup; test -d {later}")
 
 
 @pytest.mark.full
