@@ -60,7 +60,7 @@ def heads(backups: Sequence[About]) -> list[About]:
 
 def head_of(backup: About, backups: Sequence[About]) -> About:
     """Return the head of a backup's line. It can have diverged even if no other line has followed in its series."""
-    return max((each for each in backups if is_same_line(each, backup)), key=serial_of)
+    return next(each for each in heads(backups) if is_same_line(each, backup))
 
 
 def newest_of_owner(series: Sequence[About]) -> About | None:
@@ -99,7 +99,8 @@ def acting_as(series: Sequence[About], number: int | None) -> About:
     :param number: the line of its last backup there, if that is known.
     """
     head = newest_of_owner(series) or series[-1]
-    own = next((each for each in (head, *heads(series)) if each.line and each.line.number == number), head)
+    lines = sorted(heads(series), key=lambda each: not is_same_line(each, head))  # two takeovers can share a number
+    own = next((each for each in lines if each.line and each.line.number == number), head)
     if own.line is None or head.line is None or is_same_line(own, head):
         return own
     return replace(own, line=replace(own.line, is_diverged=True))

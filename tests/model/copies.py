@@ -202,6 +202,7 @@ class Repository(Destination):
         self.tags[name] = snapshots.tags_for(new)
         present = self.snapshots
         own = snapshots.standing(about, state.lineage.id, new.about.line.number, present)
+        assert is_diverged(own) == is_diverged(new.about)
         for each in snapshots.select_expired(own, present, keep, Periods(), False, continued=NODE):
             del self.tags[each.id]
         return name, own

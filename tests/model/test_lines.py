@@ -1,9 +1,11 @@
 """The rule for backups of several copies of a store, in a directory and in a repository."""
 
 import random
+from pathlib import Path
 
 import pytest
 
+from callfs.cli.backups.divergence import review
 from callfs.offline.generation import CLUSTER
 from tests.model.copies import DAY, NODE, Directory, Repository, World
 from tests.model.seeds import chosen_seeds
@@ -226,3 +228,6 @@ def test_two_copies_that_send_at_the_same_moment_keep_both_snapshots():
     for _ in range(3):
         second, is_diverged = place.back_up(other.start().start().start().start(), keep=1)
         assert (is_diverged, place.choose()) == (False, (None, {first, second}))
+    manifests = place.manifests()
+    warning = review(manifests[second], list(manifests.values()), "", lambda each: str(each.at), Path(), str)
+    assert warning.text.endswith(f"another copy has made {manifests[first].at}")

@@ -88,7 +88,7 @@ def review(
     if (writer := second_writer(new, backups)) is not None:
         text = f"another copy of this store also makes backups, such as {name(writer)}"
     elif chosen is None or not is_same_line(chosen, new):
-        rival = chosen or next(each for each in others if not is_same_line(each, new))
+        rival = chosen or next(each for each in others if each.at != new.at)
         text = f"a restore would not choose this store's backups, because another copy has made {name(rival)}"
     else:
         _report_kept(new, backups, removal)
