@@ -6,24 +6,25 @@ that both sides last agreed on. A *pass* repeats *rounds* until nothing is left 
 tree, reads the change feed, plans, and performs the plan. Every operation is conditional and is recorded before it
 starts, so a round can be killed at any point, and a race only causes another round.
 
-================  =====================================================================================
-``planning/``     Decides what to do, without I/O
-``command.py``    Puts the parts together
-``directory.py``  Locks the local directory, and checks that it is the expected one
-``output.py``     Prints operations, notices and errors
-``watch.py``      The loop of ``--watch``
-``engine.py``     The rounds of a pass
-``scan.py``       Reads the local tree
-``listing.py``    Keeps the copy of the server's tree current
-``privacy.py``    Finds the private entries that are not synced
-``executor.py``   Performs operations
-``journal.py``    Enters the outcome of operations in the base, also after a crash
-``deletions.py``  Puts off deletions whose files may only have been renamed
-``brake.py``      Stops a mass change
-``halts.py``      The conditions that need the user's decision
-``state.py``      The tables in ``.callfs-sync/state.db``
-``disk.py``       The system calls on the local directory
-``trash.py``      Keeps the local files that the sync has replaced or deleted
-``server.py``     The requests
-================  =====================================================================================
+=================  =====================================================================================
+``planning/``      Decides what to do, without I/O
+``command.py``     Puts the parts together
+``directory.py``   Locks the local directory, and checks that it is the expected one
+``output.py``      Prints operations, notices and errors
+``watch.py``       The loop of ``--watch``
+``engine.py``      The rounds of a pass
+``scan.py``        Reads the local tree
+``exclusions.py``  Names what is ignored
+``listing.py``     Keeps the copy of the server's tree current
+``privacy.py``     Finds the private entries that are not synced
+``executor.py``    Performs operations
+``journal.py``     Enters the outcome of operations in the base, also after a crash
+``deletions.py``   Puts off deletions whose files may only have been renamed
+``brake.py``       Stops a mass change
+``halts.py``       The conditions that need the user's decision
+``state.py``       The tables in ``.callfs-sync/state.db``
+``disk.py``        The system calls on the local directory
+``trash.py``       Keeps the local files that the sync has replaced or deleted
+``server.py``      The requests
+=================  =====================================================================================
 """

@@ -13,6 +13,7 @@ from callfs.cli.files.local_tree import fold
 from callfs.cli.two_way import brake, halts
 from callfs.cli.two_way.deletions import needs_second_look, remember_refused, without_waiting
 from callfs.cli.two_way.disk import Disk
+from callfs.cli.two_way.exclusions import is_excluded
 from callfs.cli.two_way.executor import KEEPS_CHANGING, Executor, Observer
 from callfs.cli.two_way.halts import Resolution
 from callfs.cli.two_way.journal import Journal
@@ -28,7 +29,7 @@ from callfs.cli.two_way.planning.values import (
     Subtrees,
 )
 from callfs.cli.two_way.privacy import find_withheld, hold_copies
-from callfs.cli.two_way.scan import is_excluded, scan
+from callfs.cli.two_way.scan import scan
 from callfs.cli.two_way.server import Server
 from callfs.cli.two_way.state import State
 from callfs.client import ContentChanged
@@ -114,9 +115,10 @@ class Pass:
         planned = self._executor.without_repeated(found.operations)
         operations = self._without_waiting(planned)
         self._idle_rounds = 0 if operations else self._idle_rounds + 1
-        is_unsure = bool(state.stale) or found.needs_complete_view or not self._are_holds_final
+        changing = state.stale.keys() - self._listing.errors.keys()
+        is_unsure = bool(changing) or found.needs_complete_view or not self._are_holds_final
         if not operations and (not is_unsure or self._idle_rounds == _MAX_IDLE_ROUNDS):
-            self._unsynced |= dict.fromkeys(state.stale, ContentChanged(KEEPS_CHANGING))
+            self._unsynced |= dict.fromkeys(changing, ContentChanged(KEEPS_CHANGING))
             remember_refused(state, self.errors, are_deletions_waiting=bool(planned))
             state.commit()
             return True
@@ -199,7 +201,7 @@ class Pass:
         self._resolve()
         self._listing.refresh()
         excluded = Subtrees((*scanned.excluded, *_excluded_on_server(state, context.excludes)))
-        self._unsynced = dict(scanned.errors)
+        self._unsynced = scanned.errors | self._listing.errors
         if context.disk.ignores_case:
             self._unsynced |= dict.fromkeys(_collisions(state, excluded), Skipped(_COLLISION))
 

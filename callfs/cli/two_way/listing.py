@@ -31,6 +31,7 @@ class Listing:
     The maintainer of :attr:`State.remote`, and of the tables that describe it.
 
     :param observe: called with each change and its relative paths.
+    :ivar errors: the reason for each stale path that could not be looked up.
     """
 
     def __init__(
@@ -40,6 +41,7 @@ class Listing:
         self._server = server
         self._observe = observe
         self._jobs = jobs
+        self.errors: dict[str, Exception] = {}
         self._epoch: str | None = None
         """The epoch of the previous page in the current refresh."""
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import sys
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -10,27 +9,9 @@ from functools import cached_property
 from callfs.cli.files.excludes import Excludes
 from callfs.cli.files.failures import Skipped
 from callfs.cli.two_way.disk import DATABASE, STATE, Disk
+from callfs.cli.two_way.exclusions import is_excluded
 from callfs.cli.two_way.planning.values import DIRECTORY, LocalEntry, Subtrees
 from callfs.cli.two_way.state import Table
-
-_ALWAYS_EXCLUDED = re.compile(
-    r"""
-    (?i:\.callfs-sync) | .*\.callfs-part
-    | \..+\.sw[m-px] | \.\#.+ | \.~lock\..+\# | ~\$.+    # the locks of Vim, Emacs, LibreOffice and Microsoft Office
-    """,
-    re.VERBOSE | re.DOTALL,
-)
-_EXCLUDED_IN_ROOT = frozenset(("lost+found", ".sync-markers", "RCLONE_TEST"))
-"""The last two belong to ``rclone bisync``, which other devices may still use."""
-
-
-def is_excluded(excludes: Excludes, path: str, is_directory: bool) -> bool:
-    """Return whether an entry is excluded by its own path, by the user's patterns or by the fixed ones."""
-    return (
-        _ALWAYS_EXCLUDED.fullmatch(path, path.rfind("/") + 1) is not None
-        or path in _EXCLUDED_IN_ROOT
-        or excludes.matches(path, is_directory)
-    )
 
 
 @dataclass
