@@ -27,6 +27,8 @@ LASTING_TIMEOUTS = 2
 
 on_busy: ContextVar[Callable[[], object] | None] = ContextVar("callfs.client.on_busy", default=None)
 """A function that is called before each wait for a busy server."""
+on_retry: ContextVar[Callable[[CallFSError], object] | None] = ContextVar("callfs.client.on_retry", default=None)
+"""A function that is called with the error before each wait for another attempt. It can raise to prevent that."""
 
 
 def may_retry(error: CallFSError, *, idempotent: bool) -> bool:
@@ -102,6 +104,8 @@ class Retries:
                     error.is_lasting |= self._note_refusal(now) or wait > self._timeout_seconds
                 if not retryable(error) or now + wait > deadline:
                     raise
+                if (report := on_retry.get()) is not None:
+                    report(error)
                 if error.is_busy:
                     wait = min(wait * (1 + MAX_JITTER * self._jitter()), deadline - now)
                     if (notify := on_busy.get()) is not None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -10,7 +11,7 @@ import click
 from callfs.cli.files.common import jobs_option, json_option, print_json, printable
 from callfs.cli.files.copiers import Uploader
 from callfs.cli.files.excludes import Excludes
-from callfs.cli.files.failures import STATUS_HELP, Failures, UsageFailure, report_failures
+from callfs.cli.files.failures import FAILURE_STATUS, STATUS_HELP, Failures, UsageFailure, report_failures
 from callfs.cli.files.home_hint import suggest_home_if_denied
 from callfs.cli.files.local_arguments import local_argument
 from callfs.cli.files.local_tree import LocalTree
@@ -32,14 +33,23 @@ from callfs.runtime.portable import WINDOWS
 
 @click.command(epilog=STATUS_HELP)
 @click.argument("source")
-@click.argument("target")
+@click.argument("target", required=False)
 @click.option(
     "--two-way", is_flag=True, help="Keep the local SOURCE and the remote TARGET equal, in both directions."
 )
 @click.option(
     "--resolve",
     type=click.Choice(["merge", "server", "apply", "share", "delete"]),
-    help="With --two-way: go on as the message of a stopped sync suggests.",
+    help="With --two-way: go on as the message of a stopped or waiting sync suggests.",
+)
+@click.option(
+    "--notify",
+    metavar="COMMAND",
+    help="With --two-way and --watch: go on beside a mass change, and run COMMAND with a message as its last "
+    "argument when you are needed.",
+)
+@click.option(
+    "--status", is_flag=True, help="Only show how the two-way sync of the local SOURCE is doing. Give no TARGET."
 )
 @click.option("--delete", is_flag=True, help="Delete entries in TARGET that are not in SOURCE.")
 @click.option("--allow-empty", is_flag=True, help="With --delete: delete even if SOURCE contains no files.")
@@ -69,9 +79,11 @@ from callfs.runtime.portable import WINDOWS
 @jobs_option
 def sync(
     source: str,
-    target: str,
+    target: str | None,
     two_way: bool,
     resolve: str | None,
+    notify: str | None,
+    status: bool,
     delete: bool,
     allow_empty: bool,
     checksum: bool,
@@ -106,13 +118,21 @@ def sync(
     If SOURCE is private and TARGET has another owner or other grants, the copies are private. See --share.
 
     With --two-way, changes on either side are repeated on the other, including deletions and renames. If both have
-    changed a file, both versions are kept. Replaced local files stay in SOURCE/.callfs-sync/trash for 30 days. The
-    sync stops with status 5 rather than repeat a mass change or trust a restored server.
+    changed a file, both versions are kept. Replaced local files stay in SOURCE/.callfs-sync/trash for up to 30
+    days. The sync stops with status 5 rather than trust a restored server, or repeat a mass change without
+    --notify. The exit status of --status is 0 only if the sync is running, and nothing is waiting or failing.
     """
+    if status:
+        _show_status(source, as_json)
+        return
+    if target is None:
+        raise click.UsageError("Missing argument 'TARGET'.")
     exit_on_signals("sync")
     with report_failures("sync") as failures:
         check_not_empty(source, target)
         source, target = (each if is_remote(each) else local_argument(each) for each in (source, target))
+        if notify is not None and not (two_way and watch):
+            raise UsageFailure("--notify requires --two-way and --watch")
         if two_way:
             one_way = {"--delete": delete, "--allow-empty": allow_empty, "--checksum": checksum, "--share": share}
             modes = {"--watch": watch, "--forget": forget, "--dry-run": dry_run, "--resolve": bool(resolve)}
@@ -132,6 +152,7 @@ def sync(
                 verbose=verbose,
                 as_json=as_json,
                 jobs=jobs,
+                notify=notify,
             )
             command.run(request, failures)
             return
@@ -180,6 +201,21 @@ def sync(
                 totals = _run_once(task, failures)
         if not as_json:
             click.echo(_summary(totals, failures, dry_run))
+
+
+def _show_status(local: str, as_json: bool) -> None:
+    given = {name for name, value in click.get_current_context().params.items() if value}
+    with report_failures("sync"):
+        if WINDOWS:
+            raise UsageFailure("--status is for --two-way, which does not run on Windows")
+        if is_remote(local) or given - {"source", "status", "two_way", "as_json"}:
+            raise UsageFailure(
+                "--status takes only a local directory and --json, as in: callfs sync --status ~/Files"
+            )
+        from callfs.cli.two_way.status import show_status
+
+        if not show_status(local, as_json=as_json):
+            sys.exit(FAILURE_STATUS)
 
 
 def _check_two_way(source: str, target: str, one_way: dict[str, bool], modes: dict[str, bool]) -> None:

@@ -1,48 +1,296 @@
-"""Stops a sync before it repeats a mass change. Files are counted across a day, or ``--watch`` would never stop."""
+"""
+Keeps a sync from repeating a mass change unasked. Files are counted across a day, or ``--watch`` would never stop.
+
+A sync that cannot ask its user halts. One that can goes on: a mass change that was made here waits for an answer,
+and one from the server is applied, while the trash pins what it displaces.
+
+The brake maintains these settings of the state:
+
+===============  ==================================================================================
+``asked``        When the mass change that waits here was found
+``received``     When the last unconfirmed mass change from the server began
+``received_at``  When it last grew
+``answered``     The server's time of the last answer. No advice undoes what was accepted then.
+``established``  Whether the first sync is over
+===============  ==================================================================================
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Collection, Sequence
+from functools import partial
+from itertools import islice
 
-from callfs.cli.files.trees import lineage
-from callfs.cli.two_way import halts
-from callfs.cli.two_way.planning.values import UNMEASURED, Action, Operation, is_content, is_file
-from callfs.cli.two_way.state import State
+from callfs.cli.files.trees import lineage, parent
+from callfs.cli.two_way import questions
+from callfs.cli.two_way.halts import Resolution
+from callfs.cli.two_way.planning.values import (
+    DIRECTORY,
+    NO_REMOTE,
+    UNMEASURED,
+    Action,
+    Operation,
+    is_content,
+    is_file,
+)
+from callfs.cli.two_way.questions import Excess, Question
+from callfs.cli.two_way.server import Server
+from callfs.cli.two_way.state import Sent, State
+from callfs.cli.two_way.trash import Trash
+from callfs.cli.two_way.undo import Undo, find_undo, kept_history
+from callfs.client.parallel import run_all
 
 ALWAYS_ALLOWED = 10
 NEVER_ALLOWED = 500
 """Between these numbers of files, the limit is a quarter of all."""
 _DAY = 24 * 3600
+_PAUSE = 600
+"""The time without a displaced file after which a mass change from the server is over."""
+_USABLE_ROOM = 0.9
+"""The share of the free space that a mass change from the server may take."""
 
 
-def _key(state: State, operation: Operation) -> str | None:
-    """Return the side and path of the data that an operation destroys, if any."""
-    if operation.action is Action.DELETE_LOCAL and any(each in state.withheld for each in lineage(operation.path)):
-        return None  # it has only become private
-    if operation.action is Action.MEASURE or not (is_content(operation.old) or operation.old == UNMEASURED):
-        return None
-    return f"{'remote' if operation.action.is_remote else 'local'}:{operation.path}"
+class Brake:
+    """
+    The brake of one pass.
+
+    :param asks: whether the user can be asked while the sync goes on.
+    """
+
+    def __init__(
+        self, state: State, server: Server, trash: Trash, seconds: Callable[[], float], *, asks: bool
+    ) -> None:
+        self._state = state
+        self._server = server
+        self._trash = trash
+        self._seconds = seconds
+        self._asks = asks
+        self._is_approved = False
+        self._is_answered = False
+        self._rejected: float | None = None
+        """When the mass change was found that the user has just rejected."""
+        self._histories: dict[str, tuple[bool, bool]] = {}
+        self._outgoing: Excess | None = None
+        self._incoming: list[Operation] = []
+        """The operations of a mass change from the server that do not fit on the disk."""
+        self._expire()
+
+    def _expire(self) -> None:
+        state, now = self._state, self._seconds()
+        for table in (state.destroyed, state.created):
+            for key in [key for key, at in table.items() if abs(now - at) >= _DAY]:
+                table.put(key, None)
+        asked = state.settings.get("asked", now)
+        for path in [path for path, sent in state.sent.items() if asked - sent.at >= _DAY]:
+            state.sent.put(path, None)
+
+    def answer(self, resolution: Resolution | None) -> None:
+        """Apply the user's decision."""
+        state = self._state
+        if resolution not in (Resolution.APPLY, Resolution.SERVER, Resolution.MERGE):
+            return
+        self._is_answered = True
+        self._is_approved = resolution is not Resolution.MERGE
+        self._rejected = None if resolution is Resolution.APPLY else state.settings.get("asked")
+        for path in self._counted("remote") - state.sent.keys():  # 0.6.0 has only counted
+            state.sent.put(path, Sent(state.remote.get(path, NO_REMOTE).digest, self._seconds()))
+        state.destroyed.replace({})
+        state.settings.put("received_at", None)
+        if self._is_approved:
+            state.received.replace({})
+            self._trash.unpin()
+        else:
+            state.received.replace({path: True for path, is_pinned in state.received.items() if is_pinned})
+        if not state.received:
+            state.settings.put("received", None)
+        state.settings.put("asked", None)
+
+    def is_mass_deletion(self, deleted: Collection[str], edited: Collection[str]) -> bool:
+        """Return whether the local deletions make a mass change, and the edits beside them are ordinary."""
+        sent = self._counted("remote")
+        return (
+            len(deleted) > len(edited)
+            and not self._is_mass(set(edited))
+            and ("asked" in self._state.settings or self._is_mass({*deleted, *edited, *sent}))
+        )
+
+    def allowed(self, operations: list[Operation], *, is_certain: bool = True) -> list[Operation] | None:
+        """
+        Return the operations that need no answer.
+
+        :param is_certain: false if the deletions may be due to a disturbed scan.
+        :return: ``None`` if only another scan can tell whether there is a mass change.
+        :raises callfs.cli.two_way.halts.Halt: there is one, and the user cannot be asked.
+        """
+        if self._is_approved:
+            return operations
+        settings = self._state.settings
+        self._look_up_histories(operations)
+        counted = [each for each in operations if self._counts(each)]
+        outgoing = [each for each in counted if each.action.is_remote]
+        incoming = [each for each in counted if not each.action.is_remote]
+        is_open = self._asks and "asked" in settings
+        excess = self._excess("remote", outgoing, is_forced=is_open)
+        received = None if self._asks else self._excess("local", incoming)
+        if (received or (excess and not is_open)) and not is_certain:
+            return None
+        self._outgoing = excess
+        settings.put("asked", settings.get("asked", self._seconds()) if excess else None)
+        if not self._asks:
+            if excess or received:
+                self._state.commit()
+                raise questions.mass_change(excess, received, self._undo() if excess else Undo())
+            return operations
+        self._incoming = self._receive(incoming)
+        waiting = list(self._incoming)
+        if excess:
+            waiting += outgoing
+            waiting += (
+                each for each in operations if each.action is Action.DELETE_REMOTE and not self._is_new(each)
+            )
+        return _without(operations, waiting)
+
+    def _counts(self, operation: Operation) -> bool:
+        return self._destroys(operation) and not (operation.action.is_remote and self._is_new(operation))
+
+    def _destroys(self, operation: Operation) -> bool:
+        if operation.action is Action.MEASURE or not (is_content(operation.old) or operation.old == UNMEASURED):
+            return False
+        is_withdrawal = operation.action is Action.DELETE_LOCAL and any(
+            each in self._state.withheld for each in lineage(operation.path)
+        )
+        return not is_withdrawal
+
+    def _is_new(self, operation: Operation) -> bool:
+        """Return whether an operation affects a file that was just created here, and whose history is kept."""
+        if not self._asks or operation.path not in self._state.created:
+            return False
+        keeps_deleted, keeps_overwritten = self._histories.get(parent(operation.path), (False, False))
+        return keeps_overwritten if operation.action is Action.UPLOAD else keeps_deleted
+
+    def _look_up_histories(self, operations: Sequence[Operation]) -> None:
+        created = self._state.created if self._asks else ()
+        paths = (each.path for each in operations if each.action.is_remote and each.old and each.path in created)
+        directories = sorted(set(map(parent, paths)) - self._histories.keys())
+        found = run_all(partial(kept_history, self._server), directories)
+        self._histories.update(zip(directories, found, strict=True))
+
+    def _counted(self, side: str) -> set[str]:
+        return {key.partition(":")[2] for key in self._state.destroyed if key.startswith(side)}
+
+    def _spared(self, paths: Collection[str], limit: int | None = None) -> int:
+        files = (1 for path, entry in self._state.base.items() if is_file(entry.digest) and path not in paths)
+        return sum(islice(files, limit))
+
+    def _is_mass(self, paths: Collection[str]) -> bool:
+        count = len(paths)
+        return count > ALWAYS_ALLOWED and (count > NEVER_ALLOWED or self._spared(paths, 3 * count) < 3 * count)
+
+    def _excess(self, side: str, operations: Sequence[Operation], *, is_forced: bool = False) -> Excess | None:
+        """Return the size of the mass change that some operations would make on a side, if any."""
+        if not operations:
+            return None
+        planned, counted = {each.path for each in operations}, self._counted(side)
+        paths = planned | counted
+        if not (is_forced or (planned - counted and self._is_mass(paths))):
+            return None
+        return Excess(
+            waiting=len(planned),
+            done=len(counted - planned),
+            total=len(paths) + self._spared(paths),
+            is_deletion=2 * sum(not each.new for each in operations) > len(operations),
+        )
+
+    def _receive(self, operations: Sequence[Operation]) -> list[Operation]:
+        """Find the operations that belong to a mass change from the server. Return them if they do not fit."""
+        state, now = self._state, self._seconds()
+        if abs(now - state.settings.get("received_at", -_PAUSE)) < _PAUSE:
+            for path in [each.path for each in operations if each.path not in state.received]:
+                state.received.put(path, False)
+                state.settings.put("received_at", now)
+        others = [each for each in operations if not self._is_received(each)]
+        if self._excess("local", others):
+            counted = self._counted("local")
+            self._trash.pin(counted, now - _DAY)
+            for path in counted:
+                state.destroyed.put(f"local:{path}", None)
+                state.received.put(path, True)
+            for each in others:
+                state.received.put(each.path, False)
+            state.settings.put("received", now)
+            state.settings.put("received_at", now)
+        received = list(filter(self._is_received, operations))
+        size = sum(each.size for each in received)
+        return received if size and size > _USABLE_ROOM * self._trash.room() else []
+
+    def _is_received(self, operation: Operation) -> bool:
+        return not self._state.received.get(operation.path, True)
+
+    def count(self, operation: Operation) -> None:
+        """Count an operation that has succeeded, or has started in the background."""
+        state, path, now = self._state, operation.path, self._seconds()
+        if not self._is_approved and self._destroys(operation):
+            if operation.action.is_remote:
+                state.sent.put(path, Sent(operation.new, now))
+            if self._counts(operation) and (operation.action.is_remote or not self._is_received(operation)):
+                state.destroyed.put(f"{'remote' if operation.action.is_remote else 'local'}:{path}", now)
+            elif not operation.action.is_remote:
+                state.settings.put("received_at", now)
+        if operation.source:
+            self._follow_move(operation)
+        elif operation.action in (Action.UPLOAD, Action.MKDIR_REMOTE):
+            if not operation.old and "established" in state.settings:
+                state.created.put(path, now)
+        else:
+            state.created.put(path, None)
+
+    def _follow_move(self, operation: Operation) -> None:
+        created, source = self._state.created, operation.source
+        below = [path for path in created if path.startswith(f"{source}/")] if operation.new == DIRECTORY else []
+        for path in (source, *below):
+            at = created.get(path)
+            created.put(path, None)
+            created.put(operation.path + path[len(source) :], at)
+
+    def _undo(self) -> Undo:
+        state = self._state
+        paths = [
+            path for path, sent in state.sent.items() if state.remote.get(path, NO_REMOTE).digest == sent.digest
+        ]
+        # 0.6.0 has only counted.
+        paths += self._counted("remote") - state.sent.keys()
+        # Only durations come from the local clock. Whole hours keep the cached answer valid.
+        age = _DAY + max(self._seconds() - state.settings.get("asked", self._rejected or self._seconds()), 0)
+        start = (state.settings.get("server_time", 0) - age) // 3600 * 3600
+        return find_undo(self._server, paths, max(start, state.settings.get("answered", 0)))
+
+    def finish(self, *, is_complete: bool) -> list[Question]:
+        """
+        End the pass, and return what the user must still decide or know.
+
+        :param is_complete: whether no transfer is left.
+        """
+        state, found = self._state, []
+        if is_complete:
+            state.settings.put("established", True)
+        if self._outgoing:
+            found.append(questions.outgoing(state.settings["asked"], self._outgoing, self._undo()))
+        elif self._is_answered:
+            if self._rejected is not None and (undo := self._undo()).files:
+                found.append(questions.not_undone(undo))
+            state.sent.replace({})
+            state.settings.put("answered", state.settings.get("server_time"))
+        if self._incoming:
+            size = sum(each.size for each in self._incoming)
+            found.append(questions.no_room(state.settings["received"], len(self._incoming), size))
+        elif pinned := sum(state.received.values()):
+            found.append(questions.received(state.settings["received"], pinned))
+        return found
 
 
-def check(state: State, operations: Iterable[Operation], now: float) -> None:
-    """Raise a halt if the operations would exceed the limit on either side."""
-    state.destroyed.replace({key: at for key, at in state.destroyed.items() if abs(now - at) < _DAY})
-    planned = {
-        key for key in (_key(state, each) for each in operations) if key is not None
-    } - state.destroyed.keys()
-    excess = {}
-    for side in ("remote", "local"):
-        prefix = f"{side}:"
-        paths = {key.removeprefix(prefix) for key in (*planned, *state.destroyed) if key.startswith(prefix)}
-        if len(paths) > ALWAYS_ALLOWED and any(key.startswith(prefix) for key in planned):
-            spared = sum(is_file(each.digest) and path not in paths for path, each in state.base.items())
-            if len(paths) > NEVER_ALLOWED or len(paths) > (len(paths) + spared) / 4:
-                excess[side] = (len(paths), len(paths) + spared)
-    if excess:
-        raise halts.mass_change(excess.get("remote"), excess.get("local"))
-
-
-def count(state: State, operation: Operation, now: float) -> None:
-    """Count a successful operation."""
-    if (key := _key(state, operation)) is not None:
-        state.destroyed.put(key, now)
+def _without(operations: list[Operation], waiting: Collection[Operation]) -> list[Operation]:
+    """Remove some operations, and the deletions of the directories above them."""
+    removed, kept = set(waiting), {path for each in waiting for path in lineage(parent(each.path))}
+    return [
+        each for each in operations if each not in removed and not (each.old == DIRECTORY and each.path in kept)
+    ]

@@ -7,22 +7,26 @@ import re
 import shlex
 import socket
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
 from callfs.cli.files.excludes import Excludes
-from callfs.cli.files.failures import Failures, UsageFailure
+from callfs.cli.files.failures import Failures, UsageFailure, format_error
 from callfs.cli.files.home_hint import suggest_home_if_denied
 from callfs.cli.files.progress import ProgressMeter
 from callfs.cli.files.remote_paths import RemotePath, Servers, canonical
 from callfs.cli.files.undo import quoted
-from callfs.cli.two_way.directory import SyncDirectory, forget, tidy
+from callfs.cli.two_way.directory import SyncDirectory, asking_sync, forget, tidy
 from callfs.cli.two_way.disk import STATE, Disk
 from callfs.cli.two_way.engine import Context, Pass
-from callfs.cli.two_way.halts import Halt, Resolution
+from callfs.cli.two_way.halts import Commands, Halt, Resolution
+from callfs.cli.two_way.locks import TURN, locked
+from callfs.cli.two_way.monitor import Monitor
+from callfs.cli.two_way.notifier import Notifier
 from callfs.cli.two_way.output import Output
 from callfs.cli.two_way.server import Server
-from callfs.cli.two_way.watch import watch
+from callfs.cli.two_way.status import Status
+from callfs.cli.two_way.watch import Watch
 from callfs.client import FileNotFound
 from callfs.client.parallel import IN_FLIGHT
 from callfs.client.readers import LOCAL
@@ -43,18 +47,24 @@ class Request:
     verbose: bool
     as_json: bool
     jobs: int | None
+    notify: str | None
 
     @property
     def resolution(self) -> Resolution | None:
         """The value of ``--resolve``."""
         return None if self.resolve is None else Resolution(self.resolve)
 
-    def command_line(self) -> str:
-        """Return the command for a single pass, with the options that decide what is synced."""
-        remote = quoted(self.remote) if self.remote.server else f":{quoted(self.remote)}"
+    @property
+    def remote_word(self) -> str:
+        """The remote directory as an argument."""
+        return quoted(self.remote) if self.remote.server else f":{quoted(self.remote)}"
+
+    def commands(self) -> Commands:
+        """Return the commands for advice. That of a single pass has the options that decide what is synced."""
         options = [f"--exclude={pattern}" for pattern in self.excludes] + ["--default-modes"] * self.default_modes
         local = shlex.quote(os.path.abspath(self.local))
-        return f"callfs sync --two-way {local} {remote} {shlex.join(options)}".strip()
+        sync = f"callfs sync --two-way {local} {self.remote_word} {shlex.join(options)}".strip()
+        return Commands(sync, f"callfs rollback {self.remote_word}")
 
 
 def run(request: Request, failures: Failures) -> None:
@@ -64,15 +74,25 @@ def run(request: Request, failures: Failures) -> None:
             raise FileNotFoundError(f"{request.local} has no two-way sync to forget")
         failures.note(f"{request.local} is no longer synced; its files and {STATE}/trash are unchanged")
         return
+    notifier = None if request.notify is None else Notifier(request.notify, request.local)
+    running = asking_sync(request.local) if request.resolve else None
+    if running is not None:  # an answer must not sync what the question has left out
+        excludes = tuple(dict.fromkeys((*running.excludes, *request.excludes)))
+        request = replace(request, excludes=excludes, default_modes=request.default_modes or running.default_modes)
     lists_all = request.verbose or request.dry_run
-    output = Output(failures, request.remote, request.command_line(), lists_all=lists_all, as_json=request.as_json)
+    output = Output(failures, request.remote, request.commands(), lists_all=lists_all, as_json=request.as_json)
     try:
-        _sync(request, output)
-    except Halt as halt:
-        raise halt.explained(request.command_line(), prefix="stopped: ") from halt
+        _sync(request, output, notifier, is_answer=running is not None)
+    except Exception as error:
+        if notifier is not None:
+            with failures.continuing("--notify"):
+                notifier.send("stopped", f"the sync has stopped: {format_error(output.explained(error))}")
+        if isinstance(error, Halt):
+            raise error.explained(request.commands(), prefix="stopped: ") from error
+        raise
 
 
-def _sync(request: Request, output: Output) -> None:
+def _sync(request: Request, output: Output, notifier: Notifier | None, *, is_answer: bool) -> None:
     excludes = Excludes(request.excludes)
     servers = Servers()
     server = Server(servers.client(request.remote), canonical(request.remote.path))
@@ -89,6 +109,7 @@ def _sync(request: Request, output: Output) -> None:
         label=_label,
         seconds=time.time,
         sleep=time.sleep,
+        asks=is_answer or notifier is not None,
     )
     lacks_root = directory.is_new and _lacks_root(server, request)
     if lacks_root:
@@ -96,6 +117,10 @@ def _sync(request: Request, output: Output) -> None:
     if request.dry_run:
         server.may_be_missing = lacks_root
         _preview(request, directory, context_for(disk=Disk(request.local, uses_modes=uses_modes)), output)
+        return
+    if is_answer:
+        with directory.borrowed(uses_modes=uses_modes) as disk:
+            _report(_run_pass(request, directory, context_for(disk=disk), output), output)
         return
     with directory.opened(uses_modes=uses_modes) as disk:
         if lacks_root:
@@ -105,14 +130,34 @@ def _sync(request: Request, output: Output) -> None:
         if directory.is_new and uses_modes and server.private_root is not None:
             directory.make_private()
         context = context_for(disk=disk)
+        status = Status(
+            remote=request.remote_word,
+            excludes=list(request.excludes),
+            default_modes=request.default_modes,
+            asks=context.asks,
+        )
+        monitor = Monitor(request.local, status, output, notifier)
         if request.watch:
-            watch(context, output, partial(directory.state, disk, server.root))
-        with directory.state(disk, server.root) as state, ProgressMeter() as output.meter:
-            tidy(disk, state, is_complete=False)  # a full disk may need that
-            sync = Pass(context, state, request.resolution)
-            sync.run()
-            tidy(disk, state, is_complete=not sync.errors)
+            output.on_progress = monitor.progressed
+            Watch(context, directory, output, monitor).run()
+        with locked(request.local, TURN), monitor.running():
+            sync = _run_pass(request, directory, context, output)
+            monitor.pass_ended(sync.errors, sync.questions, transfers=0)
+    _report(sync, output)
+
+
+def _run_pass(request: Request, directory: SyncDirectory, context: Context, output: Output) -> Pass:
+    with directory.state(context.disk, context.server.root) as state, ProgressMeter() as output.meter:
+        tidy(context.disk, state, output, is_complete=False)  # a full disk may need that
+        sync = Pass(context, state, request.resolution)
+        sync.run()
+        tidy(context.disk, state, output, is_complete=not sync.errors)
+    return sync
+
+
+def _report(sync: Pass, output: Output) -> None:
     output.fail(sync.errors)
+    output.update_questions(sync.questions, fails=True)
     output.summarize()
 
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from callfs.cli.files.trees import lineage
 from callfs.cli.two_way import halts
 from callfs.cli.two_way.disk import UnsupportedType
+from callfs.cli.two_way.planning.planner import DELETIONS
 from callfs.cli.two_way.planning.values import EMPTY, Action, Operation, Subtrees, is_content
 from callfs.cli.two_way.state import State
 
@@ -38,6 +39,21 @@ def without_waiting(
     reason = halts.deletions_wait(len(waiting), new or names[waiting[0].old])
     ready = [each for each in operations if each.action is not Action.DELETE_REMOTE or each.path not in kept]
     return ready, {waiting[0].path: reason}
+
+
+def without_overtaking(operations: list[Operation], transfers: Collection[Operation]) -> list[Operation]:
+    """Put off the deletions on either side whose files some unfinished transfers may bring under other names."""
+    sides, contents = (
+        {each.action.is_remote for each in transfers if not each.old},
+        {each.new for each in transfers},
+    )
+    waiting = [
+        each
+        for each in operations
+        if each.action in DELETIONS and (each.action.is_remote in sides or each.old in contents)
+    ]
+    kept = {path for each in waiting for path in lineage(each.path)}
+    return [each for each in operations if each.action not in DELETIONS or each.path not in kept]
 
 
 def remember_refused(state: State, errors: Mapping[str, Exception], *, are_deletions_waiting: bool) -> None:

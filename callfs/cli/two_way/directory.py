@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import os
 import sys
@@ -10,14 +9,21 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
+from time import monotonic, sleep
 
 from callfs.cli.files.failures import UsageFailure
 from callfs.cli.two_way import halts
 from callfs.cli.two_way.disk import DATABASE, INCOMING, STAGED, STATE, Disk
+from callfs.cli.two_way.executor import Observer
+from callfs.cli.two_way.locks import ANSWER, TURN, is_locked, locked
 from callfs.cli.two_way.state import Database, State
-from callfs.cli.two_way.trash import empty_trash, move_to_trash
+from callfs.cli.two_way.status import STATUS, Status, read_status
+from callfs.cli.two_way.trash import Trash, move_to_trash
 from callfs.runtime.disk_check import forget_disk, require_disk, state_directory
 from callfs.runtime.durable_files import make_directories, replace_durably
+
+_HANDOVER_SECONDS = 120
+_RESUME_SECONDS = 10
 
 
 class SyncDirectory:
@@ -49,13 +55,24 @@ class SyncDirectory:
         for name in (STATE, INCOMING, STAGED):
             make_directories(Path(self.root, name))
         disk = Disk(self.root, uses_modes=uses_modes)
-        with _locked(self.root):
+        with locked(self.root, STATE):
             try:
                 disk.check_features()
                 yield disk
             finally:
                 if self.is_new and not os.path.exists(self._database):
                     _remove_unused(self.root)
+
+    @contextmanager
+    def borrowed(self, *, uses_modes: bool) -> Iterator[Disk]:
+        """Take the turn from the sync that is running. Afterwards, wait until its status shows the result."""
+        try:
+            with locked(self.root, ANSWER), locked(self.root, TURN, _HANDOVER_SECONDS):
+                yield Disk(self.root, uses_modes=uses_modes)
+        finally:
+            deadline = monotonic() + _RESUME_SECONDS
+            while (status := asking_sync(self.root)) and status.is_paused and monotonic() < deadline:
+                sleep(0.05)
 
     def make_private(self) -> None:
         """Keep other local users out of the directory."""
@@ -94,10 +111,20 @@ class SyncDirectory:
             replace_durably(note, os.fsencode(os.path.realpath(self.root)) + b"\n", 0o600)
 
 
-def tidy(disk: Disk, state: State, *, is_complete: bool) -> None:
-    """Delete the expired trash, and after a complete pass the remains of interrupted downloads."""
+def asking_sync(root: str) -> Status | None:
+    """Return the status of a directory's running sync, if it takes answers."""
+    status = read_status(root)
+    is_current = status.is_paused or is_locked(root, TURN)
+    return status if status.asks and is_current and is_locked(root, STATE) else None
+
+
+def tidy(disk: Disk, state: State, observer: Observer, *, is_complete: bool) -> None:
+    """Bound the trash, and after a complete pass delete the remains of interrupted downloads."""
+    trash = Trash(disk, state, on_freed=observer.freed)
     # The earlier of two clocks, so that one wrong clock destroys nothing.
-    empty_trash(disk, min(time.time(), state.settings.get("server_time", 0)))
+    trash.expire(min(time.time(), state.settings.get("server_time", 0)))
+    trash.make_room()
+    state.commit()
     for name in os.listdir(disk.locate(INCOMING)) if is_complete else ():
         os.unlink(disk.locate(f"{INCOMING}/{name}"))
 
@@ -108,11 +135,12 @@ def forget(root: str) -> bool:
     was_known = note.exists() or os.path.exists(database)
     with ExitStack() as stack:
         if os.path.isdir(os.path.join(root, STAGED)):
-            stack.enter_context(_locked(root))
+            stack.enter_context(locked(root, STATE))
+            stack.enter_context(locked(root, TURN))
             disk = Disk(root)
             for name in os.listdir(disk.locate(STAGED)):
                 move_to_trash(disk, f"{STAGED}/{name}", name, time.time())
-        for path in (f"{database}-wal", f"{database}-shm", database, note):
+        for path in (f"{database}-wal", f"{database}-shm", database, os.path.join(root, STATUS), note):
             with suppress(FileNotFoundError):
                 os.unlink(path)
     forget_disk(root)
@@ -122,6 +150,8 @@ def forget(root: str) -> bool:
 def _remove_unused(root: str) -> None:
     """Delete the state directory unless it has a trash, because a sync of the parent would skip this one."""
     with suppress(OSError):
+        for name in (STATUS, TURN, ANSWER):
+            Path(root, name).unlink(missing_ok=True)
         for name in (INCOMING, STAGED, STATE):
             os.rmdir(os.path.join(root, name))
 
@@ -129,16 +159,3 @@ def _remove_unused(root: str) -> None:
 def _note_of(root: str) -> Path:
     """Return the file, outside the directory, whose existence says that the directory has been synced."""
     return state_directory() / f"two-way-{hashlib.sha256(os.fsencode(os.path.realpath(root))).hexdigest()[:16]}"
-
-
-@contextmanager
-def _locked(root: str) -> Iterator[None]:
-    descriptor = os.open(os.path.join(root, STATE), os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise FileExistsError(f"another sync of {root} is running; stop it first, or use --dry-run") from None
-        yield
-    finally:
-        os.close(descriptor)

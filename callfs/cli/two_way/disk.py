@@ -7,11 +7,12 @@ import errno
 import fcntl
 import hashlib
 import os
+import shutil
 import signal
 import stat
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 
 from callfs.cli.files.failures import Skipped, UsageFailure
@@ -44,6 +45,7 @@ class Disk:
 
     :param uses_modes: whether modes say which entries are private.
     :ivar ignores_case: whether names that differ only in case or Unicode form may be the same entry.
+    :ivar mount_points: those below the root, as of the last :meth:`check`.
     """
 
     def __init__(self, root: str, *, uses_modes: bool = True) -> None:
@@ -53,7 +55,7 @@ class Disk:
         self._tree = LocalTree(root)
         self._rename = getattr(ctypes.CDLL(None, use_errno=True), _RENAME, None)
         self._identity = self._identify()
-        self._mount_points: set[str] = set()
+        self.mount_points: set[str] = set()
 
     def locate(self, path: str) -> str:
         """Return the path by which other code can open an entry."""
@@ -72,7 +74,7 @@ class Disk:
             raise halts.state_missing(self.root)
         prefix = os.path.join(os.path.realpath(self.root), "")
         points = (str(mount.point) for mount in read_mounts())
-        self._mount_points = {point.removeprefix(prefix) for point in points if point.startswith(prefix)}
+        self.mount_points = {point.removeprefix(prefix) for point in points if point.startswith(prefix)}
 
     def check_features(self) -> None:
         """Refuse a file system on which a replacement could lose an edit, or a private file would be readable."""
@@ -107,17 +109,25 @@ class Disk:
             finally:
                 os.close(descriptor)
 
-    def list(self, path: str) -> tuple[int, dict[str, LocalEntry | Exception]]:
-        """Return a directory's ctime, and by name its entries without digests, or why they cannot be synced."""
+    def list(
+        self, path: str, names: Collection[str] | None = None
+    ) -> tuple[int, dict[str, LocalEntry | Exception]]:
+        """
+        Return a directory's ctime, and by name its entries without digests, or why they cannot be synced.
+
+        :param names: the only entries to look up.
+        """
         entries: dict[str, LocalEntry | Exception] = {}
         if self._identity is None and not os.path.exists(self.root):  # in the dry run of a new sync
             return 0, entries
         with self._open(path, os.O_DIRECTORY) as descriptor:
             own = os.fstat(descriptor)
-            for name in os.listdir(descriptor):
+            if names is None or self.ignores_case:  # only a listing shows how a name is spelled
+                names = [name for name in os.listdir(descriptor) if names is None or name in names]
+            for name in names:
                 try:
                     status = os.stat(name, dir_fd=descriptor, follow_symlinks=False)
-                    if join(path, name) in self._mount_points or (
+                    if join(path, name) in self.mount_points or (
                         stat.S_ISDIR(status.st_mode) and status.st_dev != own.st_dev
                     ):
                         raise Skipped("not synced, because another file system is mounted there")
@@ -215,6 +225,21 @@ class Disk:
         with self._tree.open_parent(path) as (directory, name):
             os.rmdir(name, dir_fd=directory)
         self.note(path)
+
+    def unlink(self, path: str) -> None:
+        """Delete a file for good."""
+        with self._tree.open_parent(path) as (directory, name):
+            os.unlink(name, dir_fd=directory)
+
+    def remove_tree(self, path: str) -> None:
+        """Delete a directory and its entries for good."""
+        with self._tree.open_parent(path) as (directory, name):
+            shutil.rmtree(name, dir_fd=directory)
+
+    def space(self) -> tuple[int, int]:
+        """Return the number of bytes that this user can still write, and the size of the file system."""
+        usage = shutil.disk_usage(self.root)
+        return usage.free, usage.total
 
     def note(self, path: str) -> None:
         """Include an entry and its directories in the next :meth:`flush`."""

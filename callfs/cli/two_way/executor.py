@@ -4,20 +4,25 @@ from __future__ import annotations
 
 import errno
 import threading
+from bisect import bisect
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import nullcontext
-from typing import Protocol
+from functools import partial
+from itertools import accumulate
+from typing import Protocol, cast
 
 from callfs.cli.files.common import LARGE_JOBS
 from callfs.cli.files.failures import EXPECTED_ERRORS, ends_batch, is_busy
 from callfs.cli.files.progress import ProgressMeter
 from callfs.cli.files.transfer_pool import MIN_LARGE_BYTES
 from callfs.cli.files.trees import lineage, parent
-from callfs.cli.two_way.disk import INCOMING, STAGED, Disk
-from callfs.cli.two_way.journal import needs_record, staging_name
+from callfs.cli.two_way.actions import KEEPS_CHANGING, Actions, Premises
+from callfs.cli.two_way.background import Background
+from callfs.cli.two_way.disk import Disk
+from callfs.cli.two_way.journal import needs_record
 from callfs.cli.two_way.planning.values import (
-    DIRECTORY,
+    NO_LOCAL,
     NO_REMOTE,
     UNMEASURED,
     Action,
@@ -26,6 +31,7 @@ from callfs.cli.two_way.planning.values import (
 )
 from callfs.cli.two_way.server import Server
 from callfs.cli.two_way.state import State
+from callfs.cli.two_way.trash import Trash
 from callfs.client import (
     ChecksumMismatch,
     Conflict,
@@ -39,9 +45,6 @@ from callfs.client import (
 )
 from callfs.client.errors import is_local_error
 from callfs.client.parallel import run_all
-from callfs.client.readers import PRIVATE
-
-KEEPS_CHANGING = "it keeps changing; the next pass tries again"
 
 _BATCH = 1000
 _MAX_ATTEMPTS = 3
@@ -75,6 +78,12 @@ class Observer(Protocol):
     def withheld(self, path: str, is_own: bool) -> None:
         """Report a private entry that is not synced."""
 
+    def trashed(self, path: str, location: str) -> None:
+        """Report a file that a resolution has moved to the local trash."""
+
+    def freed(self, size: int) -> None:
+        """Report that the local trash has given way."""
+
 
 class Executor:
     """
@@ -92,6 +101,7 @@ class Executor:
         disk: Disk,
         server: Server,
         observer: Observer,
+        trash: Trash,
         settle: Callable[[Iterable[str]], object],
         jobs: int,
     ) -> None:
@@ -99,7 +109,9 @@ class Executor:
         self._disk = disk
         self._server = server
         self._observer = observer
+        self._trash = trash
         self._settle = settle
+        self._actions = Actions(disk, server, lambda count: observer.meter.add_bytes(count))
         self._jobs = jobs
         self._large_slots = threading.Semaphore(max(LARGE_JOBS, jobs // 4))
         self._attempts: dict[Action, Counter[str]] = {action: Counter() for action in Action}
@@ -116,14 +128,11 @@ class Executor:
 
         :return: whether no operation is left for another attempt.
         """
-        state, self._blocked = self._state, Subtrees()
+        self._blocked = Subtrees()
         for size in filter(None, (each.size for each in operations)):
             self._observer.meter.add_file(size)
-        for start in range(0, len(operations), _BATCH):
-            batch = operations[start : start + _BATCH]
-            for each in filter(needs_record, batch):
-                state.pending.put(each.path, each)
-            state.commit()
+        for batch in self._batches(operations):
+            self._prepare(batch)
             try:
                 for operation, outcome in run_all(
                     self._attempt, batch, paths=lambda each: each.paths, jobs=self._jobs
@@ -136,14 +145,71 @@ class Executor:
                 return False
         return all(map(self.given_up.covers, self._blocked))
 
+    def _batches(self, operations: Sequence[Operation]) -> Iterator[Sequence[Operation]]:
+        """Split operations. Replaced files give way only after their batch, so its downloads should fit at once."""
+        start = 0
+        while batch := operations[start : start + _BATCH]:
+            sizes = list(accumulate(map(_local_size, batch)))
+            if sizes[-1] and sizes[-1] > self._disk.space()[0]:
+                batch = batch[: bisect(sizes, self._trash.room()) or None]
+            yield batch
+            start += len(batch)
+
+    def _prepare(self, operations: Sequence[Operation]) -> None:
+        """Make room for operations, and record them."""
+        state = self._state
+        if size := sum(map(_local_size, operations)):
+            self._trash.make_room(size)
+        for each in filter(needs_record, operations):
+            state.pending.put(each.path, each)
+        state.commit()
+
+    def start(self, background: Background, on_start: Callable[[Operation], object]) -> None:
+        """Start the transfers whose turn it is. Later rounds change the state, so they get what they need of it."""
+        if operations := background.take_next():
+            self._prepare(operations)
+        for each in operations:
+            background.start(each, partial(self._transfer, each, self._premises(each)))
+            on_start(each)
+
+    def _transfer(self, operation: Operation, premises: Premises) -> Operation | Exception:
+        try:
+            outcome = self._actions.perform(operation, premises)
+        except EXPECTED_ERRORS as error:
+            if ends_batch(error) and not (_is_full(error) or isinstance(error, ConnectionFailed)):
+                raise
+            return error.with_traceback(None)
+        return cast(Operation, outcome)
+
+    def collect(self, background: Background) -> list[tuple[Operation, bool]]:
+        """Process the transfers that have ended. Return each with whether it was a success."""
+        finished = background.take_finished()
+        for operation, outcome in finished:
+            if isinstance(outcome, Exception):
+                background.record(operation, _with_advice(outcome), is_final=not isinstance(outcome, _OUTDATED))
+            else:
+                background.record(operation, None)
+                self._record(operation, outcome)
+        if finished:
+            self._settle([operation.path for operation, _ in finished])
+        return [(operation, not isinstance(outcome, Exception)) for operation, outcome in finished]
+
+    def _premises(self, operation: Operation) -> Premises:
+        state = self._state
+        directories = lineage(parent(operation.path)) if operation.action.is_remote else ()
+        private = next((each for each in directories if state.remote.get(each, NO_REMOTE).is_private), None)
+        return Premises(
+            scanned=state.local.get(operation.source or operation.path, NO_LOCAL),
+            private_above=self._server.private_root if private is None else self._server.locate(private),
+        )
+
     def _attempt(self, operation: Operation) -> tuple[Operation, Operation | Moved | Exception | None]:
         if any(map(self._blocked.covers, operation.paths)):
             return operation, None
         size = operation.size
         try:
             with self._large_slots if size >= MIN_LARGE_BYTES else nullcontext():
-                change = self._change_remote if operation.action.is_remote else self._change_local
-                return operation, change(operation)
+                return operation, self._actions.perform(operation, self._premises(operation))
         except EXPECTED_ERRORS as error:
             if isinstance(error, ConnectionFailed) and not error.is_busy:
                 self._blocked.add("")
@@ -181,7 +247,8 @@ class Executor:
             return True
         if operation.new == UNMEASURED and not operation.source:
             state.measured.put(operation.etag, outcome.new)
-            state.remote.put(path, state.remote[path]._replace(digest=outcome.new))
+            if state.remote.get(path, NO_REMOTE).etag == operation.etag:
+                state.remote.put(path, state.remote[path]._replace(digest=outcome.new))
         if needs_record(operation):
             state.pending.put(path, outcome)
         return True
@@ -196,9 +263,7 @@ class Executor:
         return [each for each in operations if not any(map(repeated.covers, each.paths))]
 
     def _give_up(self, operation: Operation, error: Exception) -> None:
-        if isinstance(error, ChecksumMismatch):
-            error.add_note("a program is probably writing the file")
-        self.errors[operation.path] = error
+        self.errors[operation.path] = _with_advice(error)
         self.given_up.update(operation.paths)
 
     def _retry_for_room(self) -> None:
@@ -208,78 +273,15 @@ class Executor:
             del self.errors[path]
             self.given_up.discard(path)
 
-    def _change_remote(self, operation: Operation) -> Operation | Moved:
-        server, action = self._server, operation.action
-        if action is Action.UPLOAD:
-            self._check_unchanged(operation.path)
-            source, progress = self._disk.locate(operation.path), self._observer.meter.add_bytes
-            return operation._replace(
-                result=server.upload(operation, source, self._private_above(operation), progress)
-            )
-        if action is Action.MKDIR_REMOTE:
-            server.mkdir(operation.path, operation.readers, self._private_above(operation))
-        elif action is Action.DELETE_REMOTE:
-            server.remove(operation)
-        else:
-            return server.move(operation, self._private_above(operation))
-        return operation
 
-    def _private_above(self, operation: Operation) -> str | None:
-        """Return the nearest private ancestor. If it has moved, a write would create it again as a shared one."""
-        for directory in lineage(parent(operation.path)):
-            if self._state.remote.get(directory, NO_REMOTE).is_private:
-                return self._server.locate(directory)
-        return self._server.private_root
+def _local_size(operation: Operation) -> int:
+    return operation.size if operation.action is Action.DOWNLOAD else 0
 
-    def _change_local(self, operation: Operation) -> Operation:
-        disk, action, path = self._disk, operation.action, operation.path
-        if action is Action.MEASURE:
-            return operation._replace(new=self._server.measure(operation, self._observer.meter.add_bytes))
-        if action is Action.DOWNLOAD:
-            operation = self._download(operation)
-        elif action is Action.MKDIR_LOCAL:
-            disk.mkdir(path, is_private=operation.readers == PRIVATE)
-        elif operation.source:
-            self._check_unchanged(operation.source)
-            disk.move(operation.source, path)
-        elif operation.old == DIRECTORY:
-            disk.rmdir(path)
-        else:
-            self._check_replaceable(path)
-            disk.move(path, f"{STAGED}/{staging_name(path)}")
-        return operation._replace(is_done=True)
 
-    def _download(self, operation: Operation) -> Operation:
-        disk, path = self._disk, operation.path
-        incoming, staged = f"{INCOMING}/{staging_name(path)}", f"{STAGED}/{staging_name(path)}"
-        if operation.old:
-            self._check_replaceable(path)
-        elif disk.status(path) is not None:  # this also fails for a name that the disk refuses
-            raise ContentChanged(KEEPS_CHANGING)
-        is_private = operation.readers == PRIVATE and disk.uses_modes
-        self._server.download(
-            operation, disk.locate(incoming), self._observer.meter.add_bytes, is_private=is_private
-        )
-        if operation.new == UNMEASURED:
-            operation = operation._replace(new=disk.digest(incoming))
-        disk.seal(incoming, path if operation.old else None, is_private=is_private)
-        if operation.old:
-            self._check_replaceable(path)
-            disk.move(incoming, staged)  # whatever has that name is complete
-            disk.exchange(staged, path)
-        else:
-            disk.move(incoming, path)
-        return operation
-
-    def _check_unchanged(self, path: str) -> None:
-        found, scanned = self._disk.status(path), self._state.local[path]
-        if found is None or (found.inode, found.size, found.mtime) != (scanned.inode, scanned.size, scanned.mtime):
-            raise ContentChanged(KEEPS_CHANGING)
-
-    def _check_replaceable(self, path: str) -> None:
-        self._check_unchanged(path)
-        if self._disk.is_being_written(path):
-            raise BlockingIOError("a program has it open for writing; the server's change waits until it is closed")
+def _with_advice(error: Exception) -> Exception:
+    if isinstance(error, ChecksumMismatch):
+        error.add_note("a program is probably writing the file")
+    return error
 
 
 def _is_full(error: Exception) -> bool:

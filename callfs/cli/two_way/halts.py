@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from enum import StrEnum
+from typing import NamedTuple
 
 from callfs.client import ContentChanged
 
@@ -17,32 +18,47 @@ class Resolution(StrEnum):
     DELETE = "delete"
 
 
+class Commands(NamedTuple):
+    """The command lines that advice is made of: a single pass, and a rollback of the remote directory."""
+
+    sync: str
+    rollback: str
+
+    def with_option(self, option: str) -> str:
+        """Return the command for a key of :attr:`Halt.choices`."""
+        if option.startswith("rollback "):
+            return self.rollback + option.removeprefix("rollback")
+        return f"{self.sync} {option}".rstrip()
+
+
 class Halt(ContentChanged):
     """
     A condition that needs the user's decision. If it is raised, the sync stops; otherwise one entry waits.
 
-    :param choices: the effect of each option that resolves it. An empty option stands for the plain command.
+    :param choices: the effect of each option that resolves it. An empty option stands for the plain command, and
+        one that starts with ``rollback`` for that command.
     """
 
     def __init__(self, reason: str, choices: dict[str, str]) -> None:
         super().__init__(reason)
         self.choices = choices
 
-    def explained(self, command: str, prefix: str = "") -> ContentChanged:
-        """Return the error to report, given the command line of a single pass."""
-        advice = (f"To {effect}, run: {command} {option}".rstrip() for option, effect in self.choices.items())
+    def explained(self, commands: Commands, prefix: str = "") -> ContentChanged:
+        """Return the error to report."""
+        advice = (f"To {effect}, run: {commands.with_option(option)}" for option, effect in self.choices.items())
         return ContentChanged(". ".join((f"{prefix}{self}", *advice)))
 
 
-_MERGE = "keep what either side has, and delete nothing"
-_SERVER = "take the server's files, and move local differences to the local trash"
+UNDOES_ROLLBACK = "which undoes any rollback on the server, because the local files are uploaded again"
+MERGE = f"keep what either side has and delete nothing, {UNDOES_ROLLBACK}"
+SERVER = "take the server's files, and move all local differences, including unsent work, to the local trash"
 
 
 def went_back(url: str) -> Halt:
     """Return the halt for a server that may lack changes that it has acknowledged."""
     return Halt(
         f"{url} was restored or replaced, so this directory may have the only copy of some files",
-        {"--resolve merge": _MERGE, "--resolve server": _SERVER},
+        {"--resolve merge": MERGE, "--resolve server": SERVER},
     )
 
 
@@ -66,7 +82,7 @@ def state_missing(directory: str) -> Halt:
     """Return the halt for a known local directory without its state."""
     return Halt(
         f"{directory} was synced before, but its .callfs-sync is missing; its disk may not be mounted",
-        {"": "continue after mounting it", "--resolve merge": "start anew, which deletes nothing"},
+        {"": "continue after mounting it", "--resolve merge": f"start anew and delete nothing, {UNDOES_ROLLBACK}"},
     )
 
 
@@ -74,7 +90,7 @@ def state_copied(directory: str) -> Halt:
     """Return the halt for a local directory that may be an incomplete copy."""
     return Halt(
         f"{directory} is a copy or was restored, so files that it lacks may not have been deleted on purpose",
-        {"--resolve merge": _MERGE, "--resolve server": _SERVER},
+        {"--resolve merge": MERGE, "--resolve server": SERVER},
     )
 
 
@@ -86,18 +102,6 @@ def state_unreadable(database: str, reason: str) -> Halt:
 def other_root(directory: str, root: str) -> Halt:
     """Return the halt for a local directory whose state describes another remote directory."""
     return Halt(f"{directory} is synced with {root}", {"--forget": "end that sync, so that another can start"})
-
-
-def mass_change(remote: tuple[int, int] | None, local: tuple[int, int] | None) -> Halt:
-    """Return the halt for too many deletions and overwrites, given the affected and total files of each side."""
-    amounts, choices = [], {"--dry-run": "list them", "--resolve apply": "accept that"}
-    if remote is not None:
-        amounts.append(f"{remote[0]} of {remote[1]} files would be deleted or overwritten on the server")
-        choices["--resolve server"] = _SERVER
-    if local is not None:
-        amounts.append(f"{local[0]} of {local[1]} files would be deleted or overwritten in this directory")
-        choices["--resolve merge"] = _MERGE
-    return Halt(f"{', and '.join(amounts)} within a day", choices)
 
 
 def held() -> Halt:

@@ -9,7 +9,7 @@ outcome is unclear, the agreement on the path is voided, which at worst causes a
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 
 from callfs.cli.files.failures import Skipped
 from callfs.cli.two_way.disk import STAGED, Disk
@@ -28,7 +28,7 @@ from callfs.cli.two_way.planning.values import (
     is_file,
 )
 from callfs.cli.two_way.state import State
-from callfs.cli.two_way.trash import move_to_trash, move_with_parents
+from callfs.cli.two_way.trash import Trash, move_with_parents
 from callfs.client import Change
 from callfs.client.readers import LOCAL, PRIVATE
 
@@ -58,9 +58,10 @@ class Journal:
     :param on_conflict: called with a path and the name of its new conflict copy.
     """
 
-    def __init__(self, state: State, disk: Disk, on_conflict: Callable[[str, str], object]) -> None:
+    def __init__(self, state: State, disk: Disk, trash: Trash, on_conflict: Callable[[str, str], object]) -> None:
         self._state = state
         self._disk = disk
+        self._trash = trash
         self._on_conflict = on_conflict
 
     def observe(self, change: Change, path: str, source: str | None) -> None:
@@ -78,12 +79,12 @@ class Journal:
         if is_done:
             self._state.pending.put(path, operation._replace(is_done=True))
 
-    def settle_remote(self, withheld: Subtrees) -> None:
-        """Settle the operations on the server, after a refresh."""
+    def settle_remote(self, withheld: Subtrees, running: Container[str]) -> None:
+        """Settle the operations on the server, after a refresh. Those that are still running at some paths stay."""
         state, stale = self._state, Subtrees(self._state.stale)
         removed, moved_directories = set(), {}
         for operation in [each for each in state.pending.values() if each.action.is_remote]:
-            if any(map(stale.covers, operation.paths)):
+            if operation.path in running or any(map(stale.covers, operation.paths)):
                 continue
             state.pending.put(operation.path, None)
             if operation.new == DIRECTORY:
@@ -194,7 +195,7 @@ class Journal:
         if (digest := self._digest(staged)) == ABSENT:
             return
         if digest == operation.new or (digest == operation.old and not disk.is_being_written(staged)):
-            move_to_trash(disk, staged, path, now)
+            self._trash.add(staged, path, now)
             return
         # The user has changed the file since it was checked.
         is_private = operation.readers == PRIVATE or state.base.get(path, NO_BASE).is_private

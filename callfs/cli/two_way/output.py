@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 import click
@@ -14,8 +14,9 @@ from callfs.cli.files.progress import ProgressMeter
 from callfs.cli.files.remote_paths import RemotePath
 from callfs.cli.files.undo import quoted
 from callfs.cli.output import count_text, size_text
-from callfs.cli.two_way.halts import Halt
+from callfs.cli.two_way.halts import Commands, Halt
 from callfs.cli.two_way.planning.values import DIRECTORY, Action, Operation
+from callfs.cli.two_way.questions import Question
 from callfs.client import Moved
 
 _CONFLICTS = (Action.CONFLICT_LOCAL, Action.CONFLICT_REMOTE)
@@ -31,22 +32,24 @@ class Output:
     """
     The observer of a sync's passes.
 
-    :param command: the command line of a single pass, for advice.
-    :param lists_all: whether to print each operation. Conflicts are always printed.
+        :param lists_all: whether to print each operation. Conflicts are always printed.
+    :ivar on_progress: called after each operation.
     """
 
     def __init__(
-        self, failures: Failures, remote: RemotePath, command: str, *, lists_all: bool, as_json: bool
+        self, failures: Failures, remote: RemotePath, commands: Commands, *, lists_all: bool, as_json: bool
     ) -> None:
         self.failures = failures
         self.meter = ProgressMeter(visible=False)
         self._remote = remote
-        self._command = command
+        self._commands = commands
         self._lists_all = lists_all
         self._as_json = as_json
         self._counts: Counter[Action] = Counter()
         self._sizes: Counter[Action] = Counter()
         self._lasting_errors: set[str] = set()
+        self._questions: dict[str, Question] = {}
+        self.on_progress: Callable[[], object] = lambda: None
 
     def note(self, text: str) -> None:
         """Print a message that does not affect the exit status."""
@@ -55,6 +58,7 @@ class Output:
     def performed(self, operation: Operation) -> None:
         """See :class:`~callfs.cli.two_way.executor.Observer`."""
         action, path, source, size = operation.action, operation.path, operation.source, operation.size
+        self.on_progress()
         self._counts[action] += 1
         self._sizes[action] += size
         is_directory = DIRECTORY in (operation.new, operation.old)
@@ -84,14 +88,35 @@ class Output:
         else:
             self.note(f"{path} is not synced, because it is another user's private entry")
 
+    def trashed(self, path: str, location: str) -> None:
+        """See :class:`~callfs.cli.two_way.executor.Observer`."""
+        self.note(f"the local version of {path} is now in the trash, as {location}")
+
+    def freed(self, size: int) -> None:
+        """See :class:`~callfs.cli.two_way.executor.Observer`."""
+        self.note(f"the disk is low, so the local trash has dropped {size_text(size)} that had been uploaded")
+
     def explained(self, error: Exception) -> Exception:
         """Return an error with the commands that resolve it, if there are any."""
-        return error.explained(self._command) if isinstance(error, Halt) else error
+        return error.explained(self._commands) if isinstance(error, Halt) else error
 
     def fail(self, errors: Mapping[str, Exception]) -> None:
         """Report the entries that a single pass has left out."""
         for path, error in sorted(errors.items()):
             self.failures.add(self.explained(error), path)
+
+    def update_questions(self, questions: Sequence[Question], *, fails: bool = False) -> None:
+        """
+        Report the questions of a pass, unless the previous pass did so too.
+
+        :param fails: whether a change that waits affects the exit status.
+        """
+        for each in questions:
+            if fails and each.holds_changes:
+                self.failures.add(self.explained(each))
+            elif each.key not in self._questions:
+                self.note(str(self.explained(each)))
+        self._questions = {each.key: each for each in questions}
 
     def update_errors(self, errors: Mapping[str, Exception]) -> None:
         """Report the entries that one of many passes has left out, unless the previous pass did so too."""
@@ -115,5 +140,7 @@ class Output:
         for name, actions in _TOTALS.items():
             if total := sum(counts[action] for action in actions):
                 parts.append(f"{total} {name}")
-        text = ", ".join(parts) + ("; some entries are not synced" if self.failures or self._lasting_errors else "")
+        is_waiting = any(each.holds_changes for each in self._questions.values())
+        is_incomplete = self.failures or self._lasting_errors or is_waiting
+        text = ", ".join(parts) + ("; some entries are not synced" if is_incomplete else "")
         click.echo(f"Dry run, nothing was changed. The result would be: {text}." if is_dry_run else f"{text}.")

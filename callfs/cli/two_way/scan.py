@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 import sys
+import time
+from collections import defaultdict
+from collections.abc import Collection, Iterable
+from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cached_property, partial
 
 from callfs.cli.files.excludes import Excludes
 from callfs.cli.files.failures import Skipped
+from callfs.cli.files.trees import parent
 from callfs.cli.two_way.disk import DATABASE, STATE, Disk
 from callfs.cli.two_way.exclusions import is_excluded
-from callfs.cli.two_way.planning.values import DIRECTORY, LocalEntry, Subtrees
+from callfs.cli.two_way.inotify import Inotify
+from callfs.cli.two_way.planning.values import DIRECTORY, NO_LOCAL, LocalEntry, Subtrees
 from callfs.cli.two_way.state import Table
 
 
@@ -22,6 +28,7 @@ class Scan:
     :ivar errors: the entries that cannot be synced. Their descendants are unknown too.
     :ivar directories: the ctime of each directory, or ``None`` if a further change might not alter it.
     :ivar has_changes: whether an entry differs from the previous scan.
+    :ivar is_full: whether it has read all entries, and not only those that are known to have changed.
     """
 
     disk: Disk
@@ -29,11 +36,12 @@ class Scan:
     excluded: Subtrees = field(default_factory=Subtrees)
     directories: dict[str, int | None] = field(default_factory=dict)
     has_changes: bool = False
+    is_full: bool = False
 
     def is_complete(self) -> bool:
         """Return whether no directory has changed since it was read. A move can hide an entry from a scan."""
         try:
-            return all(
+            return self.is_full and all(
                 (entry := self.disk.status(path)) is not None and entry.ctime == ctime
                 for path, ctime in self.directories.items()
             )
@@ -41,48 +49,129 @@ class Scan:
             return False
 
 
-def scan(disk: Disk, entries: Table[LocalEntry], excludes: Excludes) -> Scan:
-    """Update the entries of the previous scan. Only files whose inode, size or times have changed are read."""
-    return _Scanner(disk, entries, excludes).run()
+class Scanner:
+    """
+    The maintainer of :attr:`State.local`. Only files whose inode, size or times have changed are read.
+
+    :param events: names the entries that have changed. Without it, each scan is a full one.
+    :ivar last_full: the monotonic time at which the last full scan ended, and its CPU time.
+    """
+
+    def __init__(
+        self, disk: Disk, entries: Table[LocalEntry], excludes: Excludes, events: Inotify | None = None
+    ) -> None:
+        self._disk = disk
+        self._new_walk = partial(_Walk, disk, entries, excludes, events)
+        self._events = events
+        self._previous: Scan | None = None
+        self._doubtful: set[str] = set()
+        self.last_full = (0.0, 0.0)
+
+    def doubt(self, paths: Iterable[str]) -> None:
+        """Make the next scan read some entries, even without an event."""
+        if self._events is not None:
+            self._doubtful.update(paths)
+
+    def scan(self, *, is_full: bool = False) -> Scan:
+        """Update the entries of the previous scan."""
+        previous, doubtful, mount_points = self._previous, self._doubtful, self._disk.mount_points
+        self._previous, self._doubtful = None, set()
+        changed = None if self._events is None else self._events.take()
+        self._disk.check()
+        walk = self._new_walk()
+        if is_full or previous is None or changed is None or mount_points != self._disk.mount_points:
+            is_full = True
+        else:
+            is_full = not walk.read_some(previous, changed | doubtful)
+        if is_full:
+            cpu_before, has_changes, walk = time.thread_time(), walk.result.has_changes, self._new_walk()
+            walk.read_all()
+            walk.result.has_changes |= has_changes
+            self.last_full = (time.monotonic(), time.thread_time() - cpu_before)
+        walk.result.has_changes |= previous is not None and previous.errors.keys() != walk.result.errors.keys()
+        self._previous = walk.result
+        return walk.result
 
 
-class _Scanner:
-    def __init__(self, disk: Disk, entries: Table[LocalEntry], excludes: Excludes) -> None:
+class _Walk:
+    def __init__(self, disk: Disk, entries: Table[LocalEntry], excludes: Excludes, events: Inotify | None) -> None:
         self._disk = disk
         self._entries = entries
         self._excludes = excludes
-        self._result = Scan(disk)
+        self._events = events
+        self.result = Scan(disk)
         self._seen: set[str] = set()
         self._stable_before = disk.stable_before()
 
-    def run(self) -> Scan:
-        self._disk.check()
-        waiting = [""]
+    def read_all(self) -> None:
+        self._read_trees(self._read(""))
+        self._remove_unseen(self._entries)
+        self.result.is_full = True
+        if self._events is not None:
+            self._events.retain(self.result.directories)
+
+    def read_some(self, previous: Scan, changed: set[str]) -> bool:
+        """Read some entries with their descendants, and those that have failed. Return false if that cannot do."""
+        entries, result = self._entries, self.result
+        nested = (path for path in previous.excluded if path.endswith(f"/{STATE}"))
+        changed = changed.union(previous.errors, (parent(path) for path in nested if self._has_sync(parent(path))))
+        roots, names = Subtrees(changed), defaultdict[str, set[str]](set)
+        for path in changed:
+            directory, _, name = path.rpartition("/")
+            # If the directory is new, it has an event too.
+            if not roots.covers(directory) and (
+                not directory or entries.get(directory, NO_LOCAL).digest == DIRECTORY
+            ):
+                names[directory].add(name)
+        has_trees = any(entries.get(path, NO_LOCAL).digest == DIRECTORY for path in changed)
+        result.excluded.update(
+            (path for path in previous.excluded if not roots.covers(path))
+            if has_trees
+            else previous.excluded - roots
+        )
+        for directory in sorted(names):
+            try:
+                subdirectories = self._read(directory, names[directory])
+            except (OSError, Skipped):
+                return False
+            self._read_trees(subdirectories)
+        self._remove_unseen(filter(roots.covers, entries) if has_trees else changed & entries.keys())
+        return True
+
+    def _has_sync(self, directory: str) -> bool:
+        with suppress(OSError, Skipped):
+            return self._disk.status(f"{directory}/{DATABASE}") is not None
+        return True
+
+    def _read_trees(self, waiting: list[str]) -> None:
         while waiting:
             directory = waiting.pop()
             try:
                 waiting += self._read(directory)
             except (OSError, Skipped) as error:
-                if not directory:
-                    raise
                 self._seen.remove(directory)
                 self._fail(directory, error)
-        self._disk.check()
-        for path in [path for path in self._entries if path not in self._seen]:
-            self._entries.put(path, None)
-            self._result.has_changes = True
-        return self._result
 
-    def _read(self, directory: str) -> list[str]:
-        """Record the entries of a directory, and return its subdirectories."""
-        ctime, children = self._disk.list(directory)
+    def _remove_unseen(self, paths: Iterable[str]) -> None:
+        self._disk.check()
+        for path in [path for path in paths if path not in self._seen]:
+            self._entries.put(path, None)
+            self.result.has_changes = True
+
+    def _read(self, directory: str, names: Collection[str] | None = None) -> list[str]:
+        """Record the entries of a directory, or those with some names, and return the subdirectories among them."""
+        if self._events is not None and names is None:
+            self._events.watch(directory)
+        ctime, children = self._disk.list(directory) if names is None else self._disk.list(directory, names)
         if directory and STATE in children and self._disk.status(f"{directory}/{DATABASE}"):
             raise Skipped("not synced, because it has a two-way sync of its own")
-        result, subdirectories = self._result, []
+        result, subdirectories = self.result, []
         result.directories[directory] = ctime if self._is_stable(ctime) else None
         for name, found in children.items():
             path = sys.intern(f"{directory}/{name}" if directory else name)
             is_directory = not isinstance(found, Exception) and found.digest == DIRECTORY
+            if isinstance(found, FileNotFoundError):
+                continue
             if is_excluded(self._excludes, path, is_directory):
                 result.excluded.add(path)
             elif not name.isascii() and name.encode(errors="replace").decode() != name:
@@ -111,7 +200,7 @@ class _Scanner:
 
     def _fail(self, path: str, error: Exception) -> None:
         if not isinstance(error, FileNotFoundError | NotADirectoryError):  # otherwise it has just been removed
-            self._result.errors[path] = error.with_traceback(None)
+            self.result.errors[path] = error.with_traceback(None)
 
     @cached_property
     def _by_inode(self) -> dict[int, LocalEntry]:
@@ -123,5 +212,5 @@ class _Scanner:
 
     def _record(self, path: str, entry: LocalEntry) -> None:
         self._seen.add(path)
-        self._result.has_changes |= self._entries.get(path, ())[:2] != entry[:2]
+        self.result.has_changes |= self._entries.get(path, ())[:2] != entry[:2]
         self._entries.put(path, entry)

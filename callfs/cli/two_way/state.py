@@ -11,7 +11,7 @@ import sqlite3
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeVar, cast
 
 from callfs.cli.two_way import halts
 from callfs.cli.two_way.planning.values import (
@@ -26,22 +26,64 @@ from callfs.cli.two_way.planning.values import (
 
 V = TypeVar("V")
 
+
+class Sent(NamedTuple):
+    """A deletion or overwrite on the server: the digest that it has left there, and its time."""
+
+    digest: bytes
+    at: float
+
+
+class Trashed(NamedTuple):
+    """
+    A file in the local trash.
+
+    :ivar path: its former path.
+    :ivar is_uploaded: whether the server has had its content.
+    :ivar is_pinned: whether an unconfirmed mass change has displaced it.
+    """
+
+    path: str
+    at: float
+    inode: int
+    size: int
+    mtime: int
+    is_uploaded: bool
+    is_pinned: bool
+
+
+_FEW_PATHS = 1000
 _VERSION = 1
-_ROW_TYPES: dict[str, Any] = {"base": BaseEntry, "local": LocalEntry, "remote": RemoteEntry, "pending": Operation}
+_ROW_TYPES: dict[str, Any] = {
+    "base": BaseEntry,
+    "local": LocalEntry,
+    "remote": RemoteEntry,
+    "pending": Operation,
+    "sent": Sent,
+    "trashed": Trashed,
+}
 """The tables with several columns. Their field names are stored."""
 
 
 class Table(dict[str, V]):
-    """A mapping that remembers which keys :meth:`put` has changed. No other method may modify it."""
+    """
+    A mapping that remembers which keys :meth:`put` has changed. No other method may modify it.
+
+    :ivar changed: the keys since the last commit.
+    :ivar uncompared: the keys since :meth:`Trees.differences` has last seen them, once it keeps track.
+    """
 
     def __init__(self, rows: Iterable[tuple[str, V]]) -> None:
         super().__init__(rows)
         self.changed: set[str] = set()
+        self.uncompared: set[str] | None = None
 
     def put(self, key: str, value: V | None) -> None:
         """Set a value, or delete it with ``None``."""
         if self.get(key) != value:
             self.changed.add(key)
+            if self.uncompared is not None:
+                self.uncompared.add(key)
             if value is None:
                 del self[key]
             else:
@@ -53,6 +95,22 @@ class Table(dict[str, V]):
             self.put(key, None)
         for key, value in rows.items():
             self.put(key, value)
+
+
+class _TrackedTrees(Trees):
+    """Trees of tables. After the first comparison, they compare only the paths that have differed or changed."""
+
+    def differences(self) -> Iterator[str]:
+        """See :meth:`Trees.differences`."""
+        tables = cast(tuple[Table[Any], ...], self)
+        if (paths := tables[0].uncompared) is None or len(paths) > max(_FEW_PATHS, len(self.local) // 4):
+            paths = set(super().differences())
+        else:
+            subset = ({path: table[path] for path in paths if path in table} for table in tables)
+            paths = set(Trees(*subset).differences())
+        for table in tables:
+            table.uncompared = paths
+        return iter(list(paths))
 
 
 class Store(Protocol):
@@ -70,7 +128,8 @@ class State:
     The tables of one sync. Unless stated otherwise, their keys are paths.
 
     :param flush: makes the local changes durable that the base is about to describe.
-    :ivar settings: by name: ``root``, ``identity``, ``url``, ``user``, ``cursor`` and ``server_time``.
+    :ivar settings: by name: ``root``, ``identity``, ``url``, ``user``, ``cursor``, ``server_time``, and
+        those of :mod:`callfs.cli.two_way.brake`.
     :ivar local: the result of the last scan, which saves hashing.
     :ivar remote: the server's tree as of the cursor, except at ``stale`` paths.
     :ivar stale: the paths that the feed has named since they were fetched, and whether that includes descendants.
@@ -84,6 +143,11 @@ class State:
     :ivar displaced: the hexadecimal digests of the local files that the sync has removed since the last scan.
     :ivar refused: the local entries that could not be uploaded even before the current deletions were made.
     :ivar destroyed: when a file was last deleted or overwritten, by side and path.
+    :ivar sent: the latest deletions and overwrites on the server, also those that the brake does not count.
+    :ivar created: when this sync created an entry on the server, for a day.
+    :ivar received: the files of the unconfirmed mass changes from the server, and whether each was displaced yet.
+    :ivar unsent: the local files whose content ``--resolve server`` gives up, and that the server may lack.
+    :ivar trashed: the files in the local trash, by their location.
     """
 
     def __init__(self, store: Store, flush: Callable[[], object]) -> None:
@@ -104,7 +168,12 @@ class State:
         self.displaced: Table[bool] = self._load("displaced")
         self.refused: Table[bool] = self._load("refused")
         self.destroyed: Table[float] = self._load("destroyed")
-        self.trees = Trees(self.base, self.local, self.remote)
+        self.sent: Table[Sent] = self._load("sent")
+        self.created: Table[float] = self._load("created")
+        self.received: Table[bool] = self._load("received")
+        self.unsent: Table[bool] = self._load("unsent")
+        self.trashed: Table[Trashed] = self._load("trashed")
+        self.trees: Trees = _TrackedTrees(self.base, self.local, self.remote)
 
     def _load(self, name: str) -> Table[Any]:
         table = self._tables[name] = Table(self._store.load(name))

@@ -1,5 +1,6 @@
 """The two sides of a sync. Their trees are mappings from paths to text, or to ``None`` for directories."""
 
+import json
 import os
 import re
 import shlex
@@ -17,17 +18,35 @@ from tests.support.waiting import eventually
 IDLE = "0 files uploaded (0 B), 0 downloaded (0 B).\n"
 _HURRIED = """
 from callfs.cli import main
-from callfs.cli.two_way import watch
+from callfs.cli.two_way import engine, monitor, watch
 from callfs.client import retries
 
 watch._MIN_SCAN_INTERVAL = 0.2
+monitor._TICK_SECONDS = 0.1
 retries.INITIAL_DELAY_SECONDS = 3600  # beyond the timeout, so that an outage is noticed at once
+{}
 main()
 """
 
 
+HISTORY = {"keep": 3600, "overwrites": True}
+
+
 def numbered(count, directory=""):
     return [f"{directory}file-{number}" for number in range(count)]
+
+
+def advised(message):
+    """Return the arguments of each command in a message."""
+    return [shlex.split(each) for each in re.findall(r"run: callfs (.*?)(?=\. To |$)", message)]
+
+
+def converge(expected, *laptops):
+    for laptop in laptops:
+        eventually(
+            lambda each=laptop: each.tree() == expected, within_seconds=60, what=f"{expected} on {laptop.log}"
+        )
+    eventually(lambda: laptops[0].remote.tree() == expected, within_seconds=60, what=f"{expected} on the server")
 
 
 class Remote:
@@ -135,15 +154,14 @@ class Laptop:
 
     def follow(self, message, option, status=0):
         """Run the command in a message that ends with an option, or that has none."""
-        commands = [shlex.split(each) for each in re.findall(r"run: callfs (.*?)(?=\. To |$)", message)]
-        (command,) = [each for each in commands if (each[-1] == option if option else len(each) == 4)]
+        (command,) = [each for each in advised(message) if (each[-1] == option if option else len(each) == 4)]
         return self.run(*command, status=status)
 
-    def watch(self, *options):
-        """Start ``--watch`` as a process that scans often."""
+    def watch(self, *options, setup=""):
+        """Start ``--watch`` as a process that scans often, after some more Python statements."""
         with self.log.open("w") as log:
             process = forking.begin(
-                [sys.executable, "-c", _HURRIED, *self.arguments, "--watch", *options],
+                [*self.wrapper, sys.executable, "-c", _HURRIED.format(setup), *self.arguments, "--watch", *options],
                 stdout=log.fileno(),
                 stderr=log.fileno(),
                 environment=forking.child_environment(self.environment),
@@ -151,6 +169,35 @@ class Laptop:
         self._stack.callback(process.wait, 10)
         self._stack.callback(process.kill)
         return process
+
+    def watch_and_notify(self, *options, setup=""):
+        """Start ``--watch --notify``, and wait for its first pass."""
+        script = self.home / "tell the user"
+        script.write_text(f'#!/bin/sh\nprintf "%s %s\\n" "$CALLFS_SYNC_EVENT" "$2" >> {self.home}/told\n')
+        script.chmod(0o755)
+        process = self.watch("--notify", f"{shlex.quote(str(script))} --urgent", *options, setup=setup)
+        self.wait_for("downloaded")
+        return process
+
+    def told(self):
+        """Return the event and the message of each notification."""
+        path = self.home / "told"
+        return [tuple(line.split(" ", 1)) for line in path.read_text().splitlines()] if path.exists() else []
+
+    def wait_until_told(self, *events):
+        """Wait for as many notifications as there are events, check them, and return the last message."""
+        eventually(lambda: len(self.told()) >= len(events), within_seconds=60, what=f"{events} in {self.log}")
+        assert tuple(event for event, _ in self.told()) == events
+        return self.told()[-1][1]
+
+    def status(self):
+        done = CliRunner().invoke(main, ["sync", "--status", str(self.root), "--json"], catch_exceptions=False)
+        status = json.loads(done.stdout)
+        assert done.exit_code == (not status["ok"])
+        return status
+
+    def wait_until_well(self):
+        eventually(lambda: self.status()["ok"], within_seconds=60, what=f"a good status in {self.log}")
 
     def wait_for(self, text):
         eventually(lambda: text in self.log.read_text(), within_seconds=60, what=f"{text!r} in {self.log}")

@@ -9,23 +9,13 @@ from urllib.request import urlopen
 import pytest
 
 from callfs.client.readers import EXPLICIT
-from tests.cli.two_way.laptops import IDLE, numbered
+from tests.cli.two_way.laptops import HISTORY, IDLE, converge, numbered
 from tests.programs.catalog import PROGRAMS
 from tests.programs.workstation import require
 from tests.support.tcpswitch import TcpSwitch
 from tests.support.waiting import eventually, stays
 
 pytestmark = pytest.mark.slow
-
-HISTORY = {"keep": 3600, "overwrites": True}
-
-
-def converge(expected, *laptops):
-    for laptop in laptops:
-        eventually(
-            lambda each=laptop: each.tree() == expected, within_seconds=60, what=f"{expected} on {laptop.log}"
-        )
-    eventually(lambda: laptops[0].remote.tree() == expected, within_seconds=60, what=f"{expected} on the server")
 
 
 @pytest.fixture

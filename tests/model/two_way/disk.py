@@ -43,6 +43,7 @@ class MemoryDisk:
     root = "/laptop"
     uses_modes = True
     ignores_case = False
+    mount_points = frozenset()
 
     def __init__(self, step):
         self._step = step
@@ -203,6 +204,13 @@ class MemoryDisk:
             _fail(errno.ENOTEMPTY)
         self._take(path)
         self._changed(path)
+
+    def unlink(self, path):
+        self._step(path)
+        self._take(path)
+
+    def space(self):
+        return 10**6, 10**6
 
     def _changed(self, path):
         self._is_noted = True

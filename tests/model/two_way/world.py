@@ -70,6 +70,12 @@ class Laptop:
     def withheld(self, path, is_own):
         pass
 
+    def trashed(self, path, location):
+        pass
+
+    def freed(self, size):
+        pass
+
     def step(self, path, is_change=False, is_write=False):
         """
         Let other things happen.
@@ -158,6 +164,7 @@ class Laptop:
             label=lambda: self.name,
             seconds=lambda: 0.0,
             sleep=lambda _: None,
+            asks=False,
         )
         try:
             with self.load_state(resolution) as state:
