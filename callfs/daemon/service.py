@@ -62,7 +62,7 @@ from callfs.jobs.notifications.without_daemon import report_once
 from callfs.metadata.features import COMMAND_VERSION
 from callfs.metadata.sqlite.store import SqliteStore
 from callfs.metadata.storage.topology import NodeReport
-from callfs.offline.saved_metadata import end_upgrade, refuse_while_restoring
+from callfs.offline.saved_metadata import continue_upgrade, end_upgrade, refuse_while_restoring
 from callfs.runtime.clock import system_clock
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failpoints import Failpoint, no_failpoint
@@ -212,6 +212,7 @@ class NodeService(Service):
             await self._listen(self._node.metrics_site, config.metrics.listen_addr, "metrics.listen_addr")
         node.notifier.startService()  # the following steps can wait indefinitely
         expected_id = await self._identity_checks.expected_store_id()
+        await deferToThreadPool(self._reactor, node.pools.queries, continue_upgrade, config)
         await self._start_raft()
         await self._retry_until_available(lambda: self._identity_checks.open_store(expected_id))
         self._node.locks.start()

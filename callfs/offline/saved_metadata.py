@@ -12,18 +12,32 @@ None           The copy is incomplete or outdated, and is never used.
 ``restoring``  The files are being put back. No node starts.
 =============  ====================================================================================================
 
-Only the holder of the database's lock changes the marker. All functions block.
+The previous program may know nothing of the copy. If somebody runs it by hand, it accepts changes until the new
+version has raised the store's *format*. The copy is therefore put back only over a store with a raised format:
+
+- Before each start, the new node updates the copy unless it has already raised the format. It then records the
+  copy's format in the file ``opened``.
+- A rollback keeps the current files if ``opened`` is missing, or if the format is still the recorded one.
+
+Only the holder of the database's lock changes these files. All functions block.
 """
 
 from __future__ import annotations
 
+import filecmp
+import json
 import os
 import shutil
-from contextlib import suppress
+import sqlite3
+from contextlib import closing, suppress
 from pathlib import Path
+from urllib.parse import quote
 
+from callfs.backends.localfs.identity import ENCRYPTED_VERSION
 from callfs.config.schema import Config
 from callfs.errors import StartupError
+from callfs.metadata.sqlite.errors import is_damaged
+from callfs.metadata.sqlite.file_lock import FileLock
 from callfs.runtime.durable_files import make_directory, replace_durably, sync_path
 
 
@@ -40,6 +54,7 @@ class SavedMetadata:
         self._log = self._companion("-wal")
         self._identity = None if root is None else root / "identity.json"
         self._saved, self._restoring = self.directory / "saved", self.directory / "restoring"
+        self._opened = self.directory / "opened"
 
     def _companion(self, suffix: str) -> Path:
         return self.database.with_name(self.database.name + suffix)
@@ -69,38 +84,89 @@ class SavedMetadata:
     def _copy_of(self, original: Path) -> Path:
         return self.directory / f"{original.name}.copy"
 
+    def _format(self) -> list[int] | None:
+        """Return the versions of the database and of the data directory, or ``None`` if either is damaged."""
+        # This changes no file, and needs no free space: without locks, SQLite keeps the log's index in memory.
+        target = f"file:{quote(str(self.database))}?mode=ro&"
+        has_log = self._log.exists() and self._log.stat().st_size > 0
+        try:
+            with closing(sqlite3.connect(target + ("vfs=unix-none" if has_log else "immutable=1"), uri=True)) as db:
+                db.execute("PRAGMA locking_mode = EXCLUSIVE")
+                schema = db.execute("PRAGMA user_version").fetchall()[0][0]
+        except sqlite3.Error as error:
+            if is_damaged(error):
+                return None
+            raise OSError(f"can't read the database {self.database}: {error}") from error
+        layout = ENCRYPTED_VERSION  # the previous program can reach this version too, by enabling encryption
+        if self._identity is not None and self._identity.exists():
+            try:
+                layout = max(layout, json.loads(self._identity.read_bytes())["version"])
+            except (ValueError, KeyError, TypeError):
+                return None
+        return [schema, layout]
+
+    def _is_format_raised(self) -> bool:
+        """Return whether the new version has made the store unusable for the previous one."""
+        return self._opened.exists() and json.loads(self._opened.read_bytes()) != self._format()
+
     def save(self) -> None:
         """Replace the copy durably."""
         self.discard()
         make_directory(str(self.directory))
-        for original in self._originals():
-            shutil.copy(original, self._copy_of(original))
-            sync_path(self._copy_of(original))
-        sync_path(self.directory)
+        self._update_copies()
         sync_path(self.directory.parent)
         replace_durably(self._saved, b"")
 
+    def _update_copies(self) -> None:
+        if not self._log.exists():
+            self._copy_of(self._log).write_bytes(b"")  # it will replace the newer log
+            sync_path(self._copy_of(self._log))
+        filecmp.clear_cache()
+        for original in self._originals():
+            copy = self._copy_of(original)
+            if not (copy.exists() and filecmp.cmp(original, copy, shallow=False)):
+                shutil.copy(original, copy)
+            sync_path(copy)
+        sync_path(self.directory)
+
+    def mark_opened(self) -> None:
+        """Add any changes of the previous program to the copy. Call this before the new version opens the store."""
+        if self._is_format_raised():
+            return
+        self._opened.unlink(missing_ok=True)  # a partly updated copy must not be put back
+        sync_path(self.directory)
+        self._update_copies()
+        replace_durably(self._opened, json.dumps(self._format()).encode())
+
     def restore(self) -> None:
-        """Put the files back. This continues an interrupted call, and needs no free space for the database."""
+        """
+        Make the store usable for the previous version, by putting the files back if that is necessary.
+
+        This continues an interrupted call, and needs no free space for the database.
+        """
         if not self.is_restoring:
+            if not self._is_format_raised():
+                for copy in self.directory.glob("*.copy"):
+                    copy.unlink()
+                sync_path(self.directory)
             self._saved.rename(self._restoring)
             sync_path(self.directory)
+        # The database is missing until the last step, so that no version can start on a mixture of files.
         if self._copy_of(self.database).exists():
-            # SQLite would apply the newer log to the older database.
-            self._log.unlink(missing_ok=True)
+            self.database.unlink(missing_ok=True)
             self._companion("-shm").unlink(missing_ok=True)
             sync_path(self.database.parent)
-        for original in (self.database, self._log):
-            if (copy := self._copy_of(original)).exists():
-                copy.replace(original)
-                sync_path(self.database.parent)
-                sync_path(self.directory)
         if self._identity is not None and (copy := self._copy_of(self._identity)).exists():
             content = copy.read_bytes()
             if not self._identity.exists() or self._identity.read_bytes() != content:
                 replace_durably(self._identity, content)  # it may be on another disk
             copy.unlink()
             sync_path(self.directory)
+        for original in (self._log, self.database):
+            if (copy := self._copy_of(original)).exists():
+                copy.replace(original)
+                sync_path(self.database.parent)
+                sync_path(self.directory)
 
     def discard(self) -> None:
         """Make the copy unusable durably, and then delete it."""
@@ -133,6 +199,26 @@ def refuse_during_upgrade(config: Config) -> None:
             "an upgrade is unfinished until the node has been ready once; start it, or run 'callfs setup'. To give "
             f"up the return to the previous version instead, delete {copy.directory}"
         )
+
+
+def continue_upgrade(config: Config) -> None:
+    """
+    Update the copy, if there is one, because the node is about to open the store.
+
+    :raises StartupError: the store is in use, or the copy cannot be updated.
+    """
+    if (copy := saved_metadata_of(config)) is None or not copy.is_saved:
+        return
+    lock = FileLock(copy.database)
+    lock.acquire()
+    try:
+        refuse_while_restoring(config)
+        if copy.is_saved:
+            copy.mark_opened()
+    except OSError as error:
+        raise StartupError(f"{copy.directory} can't be updated: {error.strerror or error}") from error
+    finally:
+        lock.release()
 
 
 def end_upgrade(config: Config) -> None:

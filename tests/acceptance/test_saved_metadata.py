@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import json
 import os
+import sqlite3
 import sys
-from contextlib import suppress
+from contextlib import closing, suppress
 from itertools import count
 
 import pytest
 
+from callfs.backends.localfs.identity import ENCRYPTED_VERSION
 from callfs.offline.saved_metadata import SavedMetadata
 from tests.acceptance.test_backup import command
 from tests.acceptance.test_workers_by_default import NO_PROCESSES, SERVER
@@ -17,58 +20,100 @@ from tests.support.disk_calls import DiskCalls
 COPY = "db-before-upgrade"
 
 
-def write_store(directory, version, names=("db", "db-wal", "identity.json")):
-    for name in names:
-        (directory / name).write_text(f"{name} {version}")
+def write_store(directory, schema, row, layout=1, is_killed=True):
+    """Add a row, as a program with these formats would. A killed one leaves its changes only in the log."""
+    (directory / "identity.json").write_text(json.dumps({"version": layout}))
+    with closing(sqlite3.connect(directory / "db")) as database:
+        database.executescript(
+            "PRAGMA synchronous = OFF; PRAGMA journal_mode = WAL; CREATE TABLE IF NOT EXISTS rows (name);"
+            f"INSERT INTO rows VALUES ('{row}'); PRAGMA user_version = {schema}"
+        )
+        left = files_in(directory) if is_killed else {}
+    for name, content in left.items():
+        (directory / name).write_bytes(content)
     return SavedMetadata(directory / "db", directory)
 
 
 def files_in(directory):
-    return {each.name: each.read_text() for each in directory.iterdir() if each.is_file()}
+    files = (each for each in directory.iterdir() if each.is_file() and each.name != "db-shm")
+    return {each.name: content for each in files if (content := each.read_bytes())}
 
 
 def test_each_state_is_durable_before_the_next(tmp_path):
-    copy = write_store(tmp_path, 1)
+    copy = write_store(tmp_path, 1, "old")
     with DiskCalls(tmp_path) as calls:
         copy.save()
     copies = [f"{COPY}/{name}.copy" for name in ("db", "db-wal", "identity.json")]
     assert [each.path for each in calls.of("fsync")] == [*copies, COPY, ".", f"{COPY}/saved.new", COPY]
 
-    write_store(tmp_path, 2)
+    with DiskCalls(tmp_path) as calls:
+        copy.mark_opened()
+    assert [each.path for each in calls.of("fsync")] == [COPY, *copies, COPY, f"{COPY}/opened.new", COPY]
+
+    write_store(tmp_path, 2, "new", layout=2)
     with DiskCalls(tmp_path) as calls:
         copy.restore()
         copy.discard()
     assert calls.seen[:17] == [
         *(("rename", f"{COPY}/restoring"), ("fsync", COPY)),
-        *(("unlink", "db-wal"), ("fsync", ".")),
-        *(("rename", "db"), ("fsync", "."), ("fsync", COPY)),
-        *(("rename", "db-wal"), ("fsync", "."), ("fsync", COPY)),
+        *(("unlink", "db"), ("fsync", ".")),
         *(("fsync", "identity.json.new"), ("rename", "identity.json"), ("fsync", ".")),
         *(("unlink", copies[2]), ("fsync", COPY)),
+        *(("rename", "db-wal"), ("fsync", "."), ("fsync", COPY)),
+        *(("rename", "db"), ("fsync", "."), ("fsync", COPY)),
         *(("unlink", f"{COPY}/restoring"), ("fsync", COPY)),
     ]
 
 
-@pytest.mark.parametrize(
-    "names", [("db", "identity.json"), ("db", "db-wal", "identity.json")], ids=["stopped", "killed"]
-)
-def test_a_restore_continues_after_any_interruption(tmp_path, monkeypatch, names):
+@pytest.mark.parametrize("is_killed", [False, True], ids=["stopped", "killed"])
+def test_a_restore_continues_after_any_interruption(tmp_path, monkeypatch, is_killed):
     for step in count():
         (directory := tmp_path / str(step)).mkdir()
-        copy = write_store(directory, 1, names)
+        copy = write_store(directory, 1, "old", is_killed=is_killed)
         before, remaining = files_in(directory), iter(range(step))
         copy.save()
-        write_store(directory, 2, ("db", "db-wal", "db-shm", "identity.json"))
-        is_complete = False
+        copy.mark_opened()
+        write_store(directory, 2, "new", layout=2)
+        migrated, is_complete = files_in(directory), False
         with monkeypatch.context() as patch, suppress(StopIteration):
             patch.setattr(os, "fsync", lambda _fd, remaining=remaining: next(remaining))
             copy.restore()
             is_complete = True
         assert (copy.is_restoring, copy.is_saved) == (True, False)
+        # The previous program would accept changes to a mixture, and the next call would discard them.
+        assert not copy.database.exists() or files_in(directory) in (before, migrated)
         copy.restore()
         assert files_in(directory) == before
         if is_complete:
             break
+
+
+@pytest.mark.parametrize("is_killed", [False, True], ids=["stopped", "killed"])
+@pytest.mark.parametrize(
+    "runs",
+    [
+        "old",
+        "old-migrating",
+        "old new-migrating",
+        "new old",
+        "new old-encrypting",
+        "new old new-migrating new",
+        "old new-marking-directory",
+    ],
+)
+def test_a_rollback_keeps_the_changes_of_the_previous_program(tmp_path, runs, is_killed):
+    copy, schema, layout = write_store(tmp_path, 1, "first"), 1, 1
+    copy.save()
+    for run in runs.split():
+        if run.startswith("new"):
+            copy.mark_opened()
+        schema += run.endswith("migrating")
+        layout = {"old-encrypting": ENCRYPTED_VERSION, "new-marking-directory": 99}.get(run, layout)
+        write_store(tmp_path, schema, run, layout, is_killed)
+    copy.restore()
+    with closing(sqlite3.connect(copy.database)) as database:
+        rows = [name for (name,) in database.execute("SELECT name FROM rows") if name != "new"]
+    assert rows == ["first", *(run for run in runs.split() if run.startswith("old"))]
 
 
 def test_nothing_is_changed_for_good_until_the_node_is_ready(start_daemon):

@@ -22,6 +22,7 @@ UPGRADE = f"/opt/callfs/{NEW}/bin/callfs setup --install-only --yes"
 COPY = "/var/lib/callfs/callfs.sqlite3-before-upgrade"
 ROLLED_BACK = "The previous installation is running again"
 REBOOT = "systemctl stop callfs; rm -f /run/callfs-setup.*"
+AS_SERVICE = "setpriv --reuid callfs --regid callfs --clear-groups --{inh,ambient}-caps=+net_bind_service"
 
 # A next release. While /run/fail-early exists, it marks the store and the data directory as its own, waits for the
 # removal of /run/slow, and fails at its last step before it is ready. /run/fail-late makes it fail after that step.
@@ -123,6 +124,14 @@ def test_a_failed_upgrade_is_undone(released):
     fail(machine, UPGRADE, 1, ROLLED_BACK)
     assert_serves(machine, OLD, "later", "latest")
     machine.run("systemctl start callfs-backup")
+
+    # The old program is run by hand while the upgrade waits for its first start.
+    machine.run(f"systemctl stop callfs; {UPGRADE}; test -e {COPY}/saved")
+    machine.run(f"{AS_SERVICE} /opt/callfs/previous/bin/callfs server > by-hand.log 2>&1 & old=$!")
+    machine.wait_for("callfs put large /by-hand")
+    machine.run("kill $old; wait $old")
+    fail(machine, UPGRADE.replace(" --install-only", ""), 1, ROLLED_BACK)
+    assert_serves(machine, OLD, "by-hand")
 
     # The start fails, but systemd's next attempt succeeds and accepts a file just before the setup stops it.
     retry = "rm /run/fail-early; systemctl start callfs; callfs put large /raced"

@@ -6,9 +6,9 @@ Upgrades a self-contained file whose node has an SQLite store, so that a failure
 3. Unlock the database, and start the service. The node discards the copy when it becomes ready.
 4. If the start fails and the copy still exists, restore it, and then the links and units.
 
-The previous program may not know of the copy, and would outdate it. The copy therefore counts only together with a
-completed switch of the link, and the database stays locked from the copying to the switch. The journal survives a
-reboot, so the next run continues after an interruption at any point.
+The copy counts only together with a completed switch of the link, and the database stays locked from the copying to
+the switch. :mod:`callfs.offline.saved_metadata` keeps the changes of a previous program that is run by hand later.
+The journal survives a reboot, so the next run continues after an interruption at any point.
 """
 
 from __future__ import annotations
