@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shlex
 import subprocess
 import sys
 from contextlib import closing
@@ -11,7 +12,7 @@ import pytest
 import segno
 from playwright.sync_api import expect
 
-from callfs.client import Client
+from callfs.client import Client, servers
 from tests.acceptance.conftest import ROOMY_LIMITS
 from tests.support.accessibility import assert_accessible
 from tests.support.browser import PHONE, button, dialog, sign_in, window
@@ -146,7 +147,7 @@ def test_administrator_without_a_home(blank, node, admin, rclone):
     button(page, "Connect").click()
     address, _, key = shown_values(page)
     assert address == f"{node.origin}/dav/"
-    assert shown_commands(page)[1] == "callfs sync --two-way ~/CallFS :/ --watch"
+    assert shown_commands(page)[1] == "callfs sync --two-way ~/CallFS carol-43d579:/ --watch"
     assert status(node, key, "GET", "users") == 403
     assert status(node, key, "POST", "keys", label="more") == 403
     assert status(node, key, "POST", "devices", label="more", path="/", url=node.origin) == 403
@@ -164,8 +165,8 @@ def test_public_url_takes_precedence(blank, node, admin):
     assert address == f"{public}/dav/home/erin/"
     assert_qr_code(blank, f"{public}/#device?key={key}")
     assert shown_commands(blank) == [
-        f"callfs login {public}",
-        "callfs sync --two-way ~/CallFS-erin :/home/erin --watch",
+        f"callfs login --name erin-home {public}",
+        "callfs sync --two-way ~/CallFS-erin erin-home:/home/erin --watch",
     ]
 
 
@@ -190,9 +191,31 @@ def test_sync_commands_work_in_a_shell(blank, node, admin, tmp_path):
         assert done.returncode == 0, done.stderr
         return done.stdout
 
+    saved = "gil-zoe-s-home-id-a-b-9ed544"
+    assert login == f"callfs login --name {saved} {node.origin}"
     arguments = shell("printf '%s\\n'", sync).splitlines()
-    assert arguments == ["sync", "--two-way", f"{tmp_path}/CallFS-{name}", f":{folder}", "--watch"]
+    assert arguments == ["sync", "--two-way", f"{tmp_path}/CallFS-{name}-9ed544", f"{saved}:{folder}", "--watch"]
     assert shell('"$0" -m callfs', f"{login} && callfs whoami") == f"gil on {node.origin}\n"
+
+
+def test_each_folder_gets_its_own_login_and_local_folder(blank, node, admin):
+    folders = ["/home/hal", "/photos", "/Photos", "/hal", "/a/写真", "/b/写真"]
+    key = admin.add_user("hal", restricted=True).key
+    for folder in folders[1:]:
+        admin.write(f"{folder}/a.txt", b"")
+        admin.set_grants(folder, {"user:hal": "write"})
+    sign_in(blank, node.origin, key)
+    names = []
+    for folder in folders:
+        open_form(blank, "laptop")
+        blank.get_by_label("Folder").select_option(folder)
+        button(blank, "Connect").click()
+        login, sync = map(shlex.split, shown_commands(blank))
+        assert servers.NAME.fullmatch(login[3])
+        assert sync[4] == f"{login[3]}:{folder}"
+        names += login[3], sync[3].lower()
+        button(blank, "Done").click()
+    assert len(set(names)) == 2 * len(folders)
 
 
 def test_limited_key_gets_an_explanation(blank, node, admin):

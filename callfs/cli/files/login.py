@@ -15,7 +15,9 @@ from callfs.cli.files.failures import STATUS_HELP, UsageFailure, hint, report_fa
 from callfs.cli.files.prompts import read_secret
 from callfs.cli.files.remote_paths import RemotePath, Servers, is_on_drive
 from callfs.cli.options import selected_server, server_option
-from callfs.client import AuthenticationFailed, CallFSError, NotFound, PermissionDenied, servers
+from callfs.client import AuthenticationFailed, CallFSError, InvalidLogin, NotFound, PermissionDenied, servers
+
+_DESCRIBE_SECONDS = 5.0
 
 
 @click.command(epilog=STATUS_HELP)
@@ -78,8 +80,40 @@ def login(
             with server.client() as client:
                 client.stat("/")
             # Reload the file, since other servers may have been saved while this command waited for the key.
-            servers.save(path, {**servers.load(path), name: server})
+            known = servers.load(path)
+            servers.save(path, {**known, name: server})
             click.echo(f"Saved {server.url} as {name}.", err=True)
+            if name in known:
+                _report_replacement(name, known[name], server)
+
+
+def _describe(server: servers.Server) -> str | None:
+    """Return the user and the directory of a login's key, or ``None`` if its server does not tell them."""
+    try:
+        with server.client(timeout_seconds=_DESCRIBE_SECONDS, patience_seconds=0) as client:
+            me = client.me()
+    except (CallFSError, InvalidLogin):
+        return None
+    return printable(f"{me.user} for {me.path}")
+
+
+def _report_replacement(name: str, old: servers.Server, new: servers.Server) -> None:
+    """Say what a new login has replaced, unless that was for the same server, user and directory."""
+    if old.key == new.key:
+        return
+    owner = _describe(old)
+    if owner is None:
+        replaced = f"another key on {old.url}, which no longer works or could not be checked"
+    elif old.url != new.url or owner != _describe(new):
+        replaced = f"the key of {owner} on {old.url}"
+    else:
+        return
+    click.echo(
+        f"This replaced {replaced}. Commands and syncs that use the login {name} now get the new key.\n"
+        f"To keep both, save the new key with 'callfs login --name OTHER {new.url}', and use it as OTHER:/PATH. "
+        f"Then save the earlier key, or a new one like it, with 'callfs login --name {name} {old.url}'.",
+        err=True,
+    )
 
 
 def _sign_in(server: servers.Server, user: str) -> str:

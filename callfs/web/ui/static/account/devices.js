@@ -17,6 +17,7 @@ import { isLimited } from "./session.js";
 /** @typedef {{label: string, user: string, key: string, path: string, settings: {webdav: string, rclone: string, qr_code: string[]}}} Device */
 
 const ANOTHER_FOLDER = "";
+const PLAIN_NAME = /^[a-z0-9][a-z0-9_.]*$/;
 
 /** @param {string} url */
 const isLoopback = (url) => /^(localhost|127(\.\d+){3}|\[::1\])$/.test(new URL(url).hostname);
@@ -70,16 +71,34 @@ async function existingFolder(text) {
 }
 
 /**
- * The commands that keep a computer's folder in sync. They do not contain the key, which a shell would keep in its history.
- * @param {{url: string, path: string}} properties
+ * Return the names of the login and of the local folder for a user's folder. The same folder always gets the same names.
+ * @param {string} user
+ * @param {string} path
  */
-function SyncCommands({ url, path }) {
+function syncNames(user, path) {
   // The first sync uploads what the local folder holds, so its name must not be that of an existing one, such as Documents.
-  const local = path === "/" ? "CallFS" : `CallFS-${nameOf(path)}`;
+  if (path === `/home/${user}` && PLAIN_NAME.test(user)) return { login: `${user}-home`, local: `CallFS-${user}` };
+  const name = nameOf(path);
+  const isPlain = path === `/${name}` && PLAIN_NAME.test(name) && PLAIN_NAME.test(user) && name !== "home" && name !== user;
+  if (isPlain) return { login: `${user}-${name}`, local: `CallFS-${name}` };
+  // A checksum separates the folders that have the same name, or whose names differ only in the omitted characters.
+  let sum = 0x811c9dc5;
+  for (const byte of new TextEncoder().encode(`${user}\0${path}`)) sum = Math.imul(sum ^ byte, 0x01000193);
+  const suffix = (sum >>> 8).toString(16).padStart(6, "0");
+  const words = `${user} ${name}`.normalize("NFKD").replace(/\p{M}/gu, "").toLowerCase().match(/[a-z0-9]+/g) ?? [];
+  return { login: `${words.join("-").slice(0, 40) || "files"}-${suffix}`, local: path === "/" ? "CallFS" : `CallFS-${name}-${suffix}` };
+}
+
+/**
+ * The commands that keep a computer's folder in sync. They do not contain the key, which a shell would keep in its history.
+ * @param {{url: string, user: string, path: string}} properties
+ */
+function SyncCommands({ url, user, path }) {
+  const { login, local } = syncNames(user, path);
   return html`
-    <${Copyable} label="Login command" text=${`callfs login ${shellQuote(url.replace(/\/$/, ""))}`} />
-    <p class="hint">Paste the key when it asks for one. This replaces the computer's default login.</p>
-    <${Copyable} label="Sync command" text=${`callfs sync --two-way ~/${shellQuote(local)} ${shellQuote(`:${path}`)} --watch`} />
+    <${Copyable} label="Login command" text=${`callfs login --name ${login} ${shellQuote(url.replace(/\/$/, ""))}`} />
+    <p class="hint">Paste the key when it asks for one. The computer's logins for other folders stay.</p>
+    <${Copyable} label="Sync command" text=${`callfs sync --two-way ~/${shellQuote(local)} ${shellQuote(`${login}:${path}`)} --watch`} />
     <p class="hint">It creates the folder ~/${local} on the computer, and syncs both ways for as long as it runs.</p>
   `;
 }
@@ -100,7 +119,7 @@ function showSettings({ label, user, key, path, settings }, url) {
       </div>
     </div>
     <h3>Keep a computer's folder in sync</h3>
-    <${SyncCommands} url=${url} path=${path} />
+    <${SyncCommands} url=${url} user=${user} path=${path} />
     <h3>Mount a drive with rclone</h3>
     <${Copyable} label="rclone configuration" text=${settings.rclone} />
     <p class="hint">Add it to the file that <code>rclone config file</code> names. It contains the key, and so does the QR code.</p>
