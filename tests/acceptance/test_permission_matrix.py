@@ -273,6 +273,7 @@ PROBES = {
     "revoke in the trash": http("DELETE", "/v1/trash-access{path}?subject=user:carol"),
     "rollback": http("POST", "/v1/rollback{path}?to=2001-01-01", b""),
     "limited rollback": http("POST", "/v1/rollback{path}?to=2001-01-01&user=alice&trash_new=true", b""),
+    "timeline": http("GET", "/v1/timeline{path}?after=2001-01-01&until=2101-01-01"),
     "device activity": http("GET", "/v1/rollback{path}"),
     "manifest": http("GET", FILES + "?manifest=true"),
     "shard": http("GET", "/v1/shards{path}/0"),

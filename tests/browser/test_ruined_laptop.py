@@ -8,7 +8,6 @@ import os
 import signal
 import sys
 from contextlib import ExitStack, closing
-from datetime import UTC, datetime, timedelta
 from urllib.parse import quote
 
 import pytest
@@ -121,7 +120,6 @@ def test_the_owner_gets_every_original_back(household, browser):
     for name in ("shopping", "plans", "diary"):
         home.keep(erin, f"/family/{name}.txt", b"first")
     home.wait(24 * HOUR)
-    before = datetime.now(UTC) + timedelta(seconds=home.time.seconds - HOUR)
 
     home.keep(erin, "/family/plans.txt", b"Erin's edit, which the laptop overwrites")
     for name in ("plans", "shopping", "READ ME"):
@@ -146,7 +144,11 @@ def test_the_owner_gets_every_original_back(household, browser):
         button(page.get_by_role("row", name="Dana's laptop"), "Revoke").click()
         page.get_by_label("Then undo its changes").check()
         button(dialog(page), "Revoke").click()
-        page.get_by_label("Since").fill(f"{before:%Y-%m-%dT%H:%M}")
+        upload, damage = (page.get_by_role("list", name="Periods").locator("> li").nth(index) for index in (0, 1))
+        expect(upload).to_contain_text("created")
+        expect(button(upload, "Undo from here")).to_have_count(0)
+        button(damage, "Zoom in").click()
+        button(page, "Undo from here").first.click()
         page.get_by_label("Also move its new files").check()
         button(page, "Preview").click()
         expect(dialog(page)).to_contain_text("This undoes")

@@ -350,6 +350,8 @@ class TestPermissions(Case):
         await self.refused(PermissionDenied, self.history.activity(MEMBER, "/s", to))
         assert await self.undo(to, "/", MEMBER) == []
         assert await self.history.activity(MEMBER, "/", to) == ({}, None)
+        await self.refused(PermissionDenied, self.history.timeline(MEMBER, "/s", to, self.now()))
+        assert (await self.history.timeline(MEMBER, "/", to, self.now()))[0].groups == {}
 
     async def test_a_limited_key_stays_within_its_path(self):
         to = await self.originals("d/a", "b")

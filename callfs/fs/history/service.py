@@ -19,9 +19,10 @@ from callfs.fs.history.access_report import AccessReport
 from callfs.fs.history.copying import copy_stranded
 from callfs.fs.history.cursors import Cursors
 from callfs.fs.history.limited.actions import Actions
-from callfs.fs.history.limited.activity import Activity, Tally
+from callfs.fs.history.limited.activity import Activity, ByActor, Counter, Tally
 from callfs.fs.history.limited.rollback import LimitedRollback, check_path
 from callfs.fs.history.limited.selection import select
+from callfs.fs.history.limited.timeline import Timeline
 from callfs.fs.history.restoring import Restoring
 from callfs.fs.history.rollback import Rollback, Step
 from callfs.fs.history.stranded_search import Scan, StrandedSearch
@@ -443,14 +444,39 @@ class History:
         self, principal: Principal, path: str, after: int, cursor: str | None = None
     ) -> tuple[Mapping[Actor, Tally], str | None]:
         """Return a page of the count of the changes below a path after a time, and the next cursor."""
+        counter = ByActor(after)
+        cursor = await self._count(principal, path, f"activity {after}", counter, counter.tallies, cursor)
+        return counter.tallies, cursor
+
+    async def timeline(
+        self,
+        principal: Principal,
+        path: str,
+        after: int,
+        until: int,
+        *,
+        user: str | None = None,
+        key_id: str | None = None,
+        cursor: str | None = None,
+    ) -> tuple[Timeline, str | None]:
+        """Return a page of the changes of a user, a key or everybody between two times, and the next cursor."""
+        self._check(principal, principal.scope if path == paths.ROOT else path)
+        if until <= after:
+            raise BadRequest("until must be later than after")
+        is_limited = user is not None or key_id is not None
+        counter = Timeline(after, until, await select(self._context, user, key_id, after) if is_limited else None)
+        request = f"timeline {after} {until} {user!r} {key_id!r}"
+        return counter, await self._count(principal, path, request, counter, counter.groups, cursor)
+
+    async def _count(
+        self, principal: Principal, path: str, request: str, counter: Counter, results: Sized, cursor: str | None
+    ) -> str | None:
+        """Add a page of the changes below a path to a counter, and return the next cursor."""
         path = principal.scope if path == paths.ROOT else path
-        activity = Activity(self._context, principal, self._reader(principal, path), path, after)
+        activity = Activity(self._context, principal, self._reader(principal, path), path, counter)
         await check_path(self._context, principal, path)
-        request = f"activity {after} {path}"
-        cursor = await self._run_page(
-            request, activity.run(self._cursors.decode(request, cursor)), activity.tallies
-        )
-        return activity.tallies, cursor
+        request = f"{request} {path}"
+        return await self._run_page(request, activity.run(self._cursors.decode(request, cursor)), results)
 
     def devices(self, principal: Principal) -> Callable[[Actor], Awaitable[Device]]:
         """Return a function that names the credentials in the history, for one request."""

@@ -1,5 +1,5 @@
 """
-The history of deleted and overwritten entries: ``/v1/history``, ``/v1/rollback`` and ``/v1/trash-access``.
+The history of entries: ``/v1/history``, ``/v1/rollback``, ``/v1/timeline`` and ``/v1/trash-access``.
 
 The routes are separate from ``/v1/files``, because an older node would ignore a version and use the live file.
 """
@@ -18,6 +18,8 @@ from callfs.errors import BadRequest
 from callfs.fs.devices import Device as FoundDevice
 from callfs.fs.devices import DeviceKind
 from callfs.fs.filesystem import Filesystem
+from callfs.fs.history.limited.activity import ChangeKind
+from callfs.fs.history.limited.timeline import PERIODS
 from callfs.fs.history.service import RollbackPage as FoundSteps
 from callfs.fs.history.stranded import StrandedFile
 from callfs.fs.history.ways_in import WayIn as FoundWay
@@ -65,6 +67,9 @@ _TRASH_NEW = Parameter(
     "trash_new", "With user or key: move the files that only they wrote to the trash.", bool, is_reserved=False
 )
 _SINCE = Parameter("to", "Count only the changes after this RFC 3339 time or UTC date.", is_reserved=False)
+_AFTER = Parameter("after", "Required. Count the changes after this RFC 3339 time or UTC date.", is_reserved=False)
+_UNTIL = Parameter("until", "Required. Count them up to and including this time.", is_reserved=False)
+_BY_USER = Parameter("user", "Count only this user's changes.", is_reserved=False)
 _PURGED_CURSOR = Parameter("purged_cursor", "List only the next page of the losses.", is_reserved=False)
 _USER = Parameter(
     "user", "List only this user's grants and links. Only administrators can name others.", is_reserved=False
@@ -169,6 +174,37 @@ class ActivityPage(Struct):
     """The devices of this page. A device can appear in several pages."""
 
     devices: Sequence[DeviceActivity]
+    next_cursor: _NextCursor | UnsetType = UNSET
+
+
+class ExampleChange(Struct):
+    """
+    :param path: the entry's path in the history. For a move, it is the path that the entry left.
+    """
+
+    at: DateTime
+    path: str
+
+
+class ChangeGroup(Struct):
+    """
+    The changes of one kind in one period.
+
+    :param period: the number of the period.
+    :param kind: overwritten includes the restore of a version. A deleted or moved directory is one change.
+    """
+
+    period: Annotated[int, Meta(ge=0, le=PERIODS - 1)]
+    kind: ChangeKind
+    changes: Count
+    first: ExampleChange
+    last: ExampleChange
+
+
+class TimelinePage(Struct):
+    """The groups of this page. A period and kind can appear in several pages."""
+
+    groups: Sequence[ChangeGroup]
     next_cursor: _NextCursor | UnsetType = UNSET
 
 
@@ -506,6 +542,36 @@ class HistoryResource:
             for actor, tally in tallies.items()
         ]
         return ActivityPage(found, cursor or UNSET)
+
+    @route(router, "/v1/timeline/{path}", parameters=(_AFTER, _UNTIL, _BY_USER, _ONLY_KEY, CURSOR))
+    @Operation("readTimeline", "history", errors=(400, 403, 404))
+    async def read_timeline(self, request: Request) -> TimelinePage:
+        """
+        Count the changes at and below a path that you can write, in 24 equal periods.
+
+        Repeat the request with next_cursor until there is none, and add up the pages. Releases up to 0.6.0 respond
+        with 404.
+        """
+        timeline, cursor = await self._history.timeline(
+            request.principal,
+            request.path,
+            parse_time("after", _AFTER.of(request) or ""),
+            parse_time("until", _UNTIL.of(request) or ""),
+            user=request.query("user"),
+            key_id=request.query("key"),
+            cursor=_cursor(request),
+        )
+        groups = [
+            ChangeGroup(
+                period,
+                kind,
+                changes,
+                ExampleChange(rfc3339(first.at), first.path),
+                ExampleChange(rfc3339(last.at), last.path),
+            )
+            for (period, kind), (changes, first, last) in sorted(timeline.groups.items())
+        ]
+        return TimelinePage(groups, cursor or UNSET)
 
     @route(router, "/v1/trash-access/{path}", parameters=(_USER,))
     @Operation("listTrashAccess", "history", errors=(400, 403))

@@ -13,4 +13,5 @@ back, so a dry run, a real run and a resumed run agree without a stored plan.
 - ``gaps``: detects the changes that the history cannot undo
 - ``rollback``: visits the entries, a page at a time
 - ``activity``: lists the devices that have changed a directory
+- ``timeline``: counts their changes by period
 """

@@ -10,6 +10,7 @@ import { Action, Check, Field, Form, Loaded } from "../common/widgets.js";
 import { authorText } from "./device-names.js";
 import { markModified, running } from "./operations.js";
 import { changesOf, RollbackReport } from "./rollback-report.js";
+import { Timeline } from "./timeline.js";
 
 /** @typedef {import("./device-names.js").Device} Device */
 /** @typedef {import("./rollback-report.js").Report} Report */
@@ -66,11 +67,22 @@ function choicesOf(all, { device, allowsEverybody }) {
   ];
 }
 
-/** @param {Choice} choice */
-function activityText(choice) {
+/**
+ * Return the times of the first and the last change, if there is one.
+ * @param {Choice} choice
+ */
+function spanOf(choice) {
   const times = choice.activities.flatMap((each) => [each.first_at, each.last_at]).sort();
-  if (!times.length) return "The history has no such changes.";
-  return `The history has ${countText(countOf(choice), "change")}, from ${dateText(times[0], true)} to ${dateText(times.at(-1), true)}.`;
+  return times.length ? { first: times[0], last: times[times.length - 1] } : null;
+}
+
+/**
+ * Format a time as the value of a datetime-local field.
+ * @param {string} time
+ */
+function localText(time) {
+  const date = new Date(time);
+  return new Date(date.getTime() - date.getTimezoneOffset() * 60_000).toISOString().slice(0, 19);
 }
 
 /**
@@ -111,6 +123,8 @@ const Result = ({ report, close }) => html`
 /** @param {{path: string, choices: Choice[], close: () => void}} properties */
 function Rollback({ path, choices, close }) {
   const [choice, setChoice] = useState(choices[0]);
+  // The field has only seconds, and is ambiguous when the clocks go back. A time from the timeline is also kept exactly.
+  const [since, setSince] = useState(/** @type {{text: string, exact?: string}} */ ({ text: "" }));
   const [plan, setPlan] = useState(/** @type {Plan | null} */ (null));
   const [result, setResult] = useState(/** @type {Report | null} */ (null));
   const [progress, setProgress] = useState("");
@@ -123,9 +137,9 @@ function Rollback({ path, choices, close }) {
     setProgress(`${activity}…`);
     return runRollback(path, query, (count) => setProgress(`${activity}: ${countText(count, "change")} so far…`), signal).finally(() => setProgress(""));
   }
-  /** @param {{since: string, trashes?: boolean}} values */
-  async function preview({ since, trashes }) {
-    const query = { to: new Date(since).toISOString(), ...choice.filter, ...(isLimited ? { trash_new: trashes } : { renames: true }) };
+  /** @param {{trashes?: boolean}} values */
+  async function preview({ trashes }) {
+    const query = { to: since.exact ?? new Date(since.text).toISOString(), ...choice.filter, ...(isLimited ? { trash_new: trashes } : { renames: true }) };
     setPlan({ choice, query, report: await run("Checking", { ...query, dry_run: true }, lifetime.signal) });
   }
   async function undo() {
@@ -142,12 +156,20 @@ function Rollback({ path, choices, close }) {
   if (result) return html`<${Result} report=${result} close=${close} />`;
   /** @param {{target: HTMLSelectElement}} event */
   const onChange = ({ target }) => setChoice(choices[target.selectedIndex]);
+  /** @param {{target: HTMLInputElement}} event */
+  const onInput = ({ target }) => setSince({ text: target.value });
+  /** @param {string} exact */
+  const pick = (exact) => setSince({ text: localText(exact), exact });
+  const span = spanOf(choice);
   // The form is only hidden, so that it keeps its values for another preview.
   return html`
     <${Form} hidden=${Boolean(plan)} label="Preview" cancel=${() => close()} submit=${preview}>
       <p>This applies to ${path === "/" ? "all folders that you can change" : html`<bdi>${path}</bdi> and its subfolders`}.</p>
-      <${Field} label="Changes by" options=${choices.map(({ text }, index) => [index, text])} onChange=${onChange} hint=${activityText(choice)} />
-      <${Field} label="Since" name="since" type="datetime-local" step="1" required hint="Choose a time shortly before the damage. Earlier changes stay." />
+      <${Field} label="Changes by" options=${choices.map(({ text }, index) => [index, text])} onChange=${onChange} />
+      ${span
+        ? html`<${Timeline} key=${choices.indexOf(choice)} filter=${choice.filter} since=${since.exact} ...${{ path, span, pick }} />`
+        : html`<p class="hint">The history has no such changes.</p>`}
+      <${Field} label="Since" type="datetime-local" step="1" required value=${since.text} onInput=${onInput} hint="Choose “Undo from here” where the damage began, or enter a time shortly before it. Earlier changes stay." />
       ${isLimited && html`<${Check} name="trashes" label="Also move its new files to the trash, unless somebody else has changed them" />`}
       ${status}
     <//>
