@@ -32,7 +32,7 @@ _LOG_DELAY_SECONDS = 0.5
 _numbers = itertools.count()
 
 
-class _TwoWay:
+class TwoWay:
     """A local directory that ``callfs sync --two-way`` keeps equal to a remote one."""
 
     def __init__(self, node: Daemon, port: int, directory: Path, remote: str) -> None:
@@ -68,7 +68,7 @@ class _TwoWay:
         return done.stdout
 
 
-class _Bisync(_TwoWay):
+class _Bisync(TwoWay):
     """The same with ``rclone bisync`` over WebDAV, which needs ``--resync`` for its first run."""
 
     _has_state = False
@@ -91,7 +91,7 @@ class _Bisync(_TwoWay):
         self._has_state = True
 
 
-_PROGRAMS = (_TwoWay, _Bisync)
+_PROGRAMS = (TwoWay, _Bisync)
 _Tree = dict[str, bytes | None]
 """The SHA-256 of each file by its relative path, and ``None`` for each directory."""
 
@@ -117,8 +117,8 @@ def measure_memory(directory: Path, scale: Scale) -> Iterator[Figure]:
     with daemon(directory / "node") as (node, _):
         populate(node, count)
         node.start()
-        pair = _TwoWay(node, node.port, directory, TOP)
-        expected = _copy_populated(pair)
+        pair = TwoWay(node, node.port, directory, TOP)
+        expected = copy_populated(pair)
         for name in ("first run with equal sides", "unchanged run"):
             began = time.perf_counter()
             kibibytes = int(pair.run_callfs("-c", REPORTING_MEMORY).split()[-1])
@@ -132,7 +132,7 @@ def _unchanged(node: Daemon, port: int, directory: Path, directories: int) -> It
     add_files(node, ((f"{TOP}/{number}", names) for number in range(directories)), content_of)
     node.start()
     pairs = {program: program(node, port, directory, TOP) for program in _PROGRAMS}
-    expected = {pair: _copy_populated(pair) for pair in pairs.values()}
+    expected = {pair: copy_populated(pair) for pair in pairs.values()}
     for pair in pairs.values():
         pair.adopt()
     results = interleave(_ROUNDS, {program: partial(_logged_sync, pair) for program, pair in pairs.items()})
@@ -141,7 +141,7 @@ def _unchanged(node: Daemon, port: int, directory: Path, directories: int) -> It
     count = directories * _FILES_PER_DIRECTORY
     name = f"two-way sync of {count:,} unchanged files in {directories:,} directories at 80 ms"
     requests = {program: max(len(each) for _, each in results[program]) for program in _PROGRAMS}
-    yield Figure(f"{name}, requests", requests[_TwoWay], f"vs. {requests[_Bisync]:,} ({_BASELINE})", "requests")
+    yield Figure(f"{name}, requests", requests[TwoWay], f"vs. {requests[_Bisync]:,} ({_BASELINE})", "requests")
     ours, theirs = ([count / seconds for seconds, _ in results[program]] for program in _PROGRAMS)
     yield compare(f"{name}, speed", (ours, theirs), "files/s", _BASELINE)
 
@@ -149,7 +149,7 @@ def _unchanged(node: Daemon, port: int, directory: Path, directories: int) -> It
 def _first_syncs(node: Daemon, port: int, directory: Path, directories: int) -> Iterator[Figure]:
     count = directories * _FILES_PER_DIRECTORY
 
-    def rates(program: type[_TwoWay]) -> dict[str, float]:
+    def rates(program: type[TwoWay]) -> dict[str, float]:
         sender, receiver = _new_pairs(program, node, port, directory)
         expected = _make_tree(sender.local, directories, _FILES_PER_DIRECTORY, 1024)
         found = {}
@@ -173,7 +173,7 @@ def _renames(node: Daemon, port: int, directory: Path, files: int) -> Iterator[F
     Listings and changes are far smaller than one file, so the whole mebibytes are content, whatever their route.
     """
 
-    def body_bytes(program: type[_TwoWay]) -> list[int]:
+    def body_bytes(program: type[TwoWay]) -> list[int]:
         pairs = _new_pairs(program, node, port, directory)
         local = pairs[0].local
         _make_tree(local, 3, files, MIB)  # rclone stops if more than half of the files disappear
@@ -192,7 +192,7 @@ def _renames(node: Daemon, port: int, directory: Path, files: int) -> Iterator[F
         yield Figure(name, ours // MIB, f"{ours:,} vs. {theirs:,} bytes in all bodies ({_BASELINE})", "MiB")
 
 
-def _new_pairs(program: type[_TwoWay], node: Daemon, port: int, directory: Path) -> list[_TwoWay]:
+def _new_pairs(program: type[TwoWay], node: Daemon, port: int, directory: Path) -> list[TwoWay]:
     """Return two empty local directories for one new remote directory."""
     remote = f"/tree{next(_numbers)}"
     with Client(node.origin, node.keys[USER]) as client:
@@ -200,7 +200,7 @@ def _new_pairs(program: type[_TwoWay], node: Daemon, port: int, directory: Path)
     return [program(node, port, directory, remote) for _ in range(2)]
 
 
-def _logged_sync(pair: _TwoWay) -> tuple[float, list[dict[str, Any]]]:
+def _logged_sync(pair: TwoWay) -> tuple[float, list[dict[str, Any]]]:
     """Return the duration of a sync, and the node's access events for its requests."""
 
     def events() -> list[dict[str, Any]]:
@@ -221,7 +221,7 @@ def _make_tree(root: Path, directories: int, files_each: int, size: int) -> _Tre
     return _local_tree(root)
 
 
-def _copy_populated(pair: _TwoWay) -> _Tree:
+def copy_populated(pair: TwoWay) -> _Tree:
     """Write the local copy of a populated directory, with its modification times, without downloading it."""
     with Client(pair.node.origin, pair.node.keys[USER]) as client:
         for entry in client.list(pair.remote, recursive=True):
@@ -244,7 +244,7 @@ def _local_tree(root: Path) -> _Tree:
     return tree
 
 
-def _verify(pair: _TwoWay, expected: _Tree) -> None:
+def _verify(pair: TwoWay, expected: _Tree) -> None:
     """Exit unless both sides have the expected entries and content."""
     with Client(pair.node.origin, pair.node.keys[USER]) as client:
         entries = client.list(pair.remote, recursive=True, details=True)

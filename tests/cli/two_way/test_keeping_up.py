@@ -98,7 +98,7 @@ def test_scans_go_on_when_the_watches_run_out(laptop):
 
 @pytest.mark.slow
 def test_small_files_overtake_large_ones(laptop, remote):
-    remote.create("videos/renamed", "note")
+    remote.create("videos/renamed", "videos/kept", "note")
     process = laptop.watch_and_notify("--jobs", "1", setup=SLOW_LARGE_TRANSFERS)
     (laptop / "videos/renamed").unlink()
     (laptop / "videos/up").write_text("u" * 5 * 2**20)
@@ -109,11 +109,11 @@ def test_small_files_overtake_large_ones(laptop, remote):
         eventually(lambda text=text: remote.read("note") == text, what="the note")
     remote.write("photo", "p" * 300_000)
     eventually((laptop / "photo").exists, what="the photo")
-    assert remote.names() == {"note", "photo", "videos", "videos/renamed", "videos/down"}
+    assert remote.names() == {"note", "photo", "videos", "videos/kept", "videos/renamed", "videos/down"}
     assert not laptop.status()["ok"]
     (laptop / "videos").rename(laptop / "films")
     (laptop.home / "go").touch()
     eventually(lambda: "films/up" in remote.names(), within_seconds=60, what="the upload")
     laptop.wait_until_well()
-    assert remote.names() == {"note", "photo", "films", "films/up", "films/down"}
+    assert remote.names() == {"note", "photo", "films", "films/kept", "films/up", "films/down"}
     assert (laptop.tree() == remote.tree(), process.poll()) == (True, None)

@@ -64,10 +64,11 @@ def test_a_file_that_cannot_fit_costs_neither_the_trash_nor_the_disk(laptop, rem
 def test_content_that_may_exist_nowhere_else_never_gives_way(laptop, remote, shrink):
     laptop.create("edited", "uploaded", "changed in the trash", "from an old version")
     laptop.agree()
-    (laptop / "edited").write_text("unsent edit")
-    laptop.create("unsent")
     for name in ("uploaded", "changed in the trash", "from an old version"):
         remote.client.remove(remote / name)
+    laptop.agree()
+    (laptop / "edited").write_text("unsent edit")
+    laptop.create("unsent")
     laptop.sync("--resolve", "server")
     (changed,) = laptop.root.glob(".callfs-sync/trash/*/changed*")
     changed.write_text("notes")
