@@ -34,9 +34,6 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
             populate(node, count)
             node.start()
             pairs[count] = [_watch(node, directory, stack) for _ in range(2)]
-        saves = (partial(_save, count, *(local for local, _ in pairs[count])) for count in (many, _FEW_FILES))
-        delays = interleave_pair(scale.load_rounds, *saves)
-        yield compare(f"time until a save arrives, {many:,} files", delays, "s", f"{_FEW_FILES} files")
 
         released = extract_release(directory, _BASELINE)
         processes = [pairs[many][0][1], _watch(nodes[many], directory, stack, PYTHONPATH=str(released))[1]]
@@ -48,6 +45,11 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
         )
         detail = f"{ours:.2f} vs. {theirs:.2f}% of a core ({_BASELINE}) over {idle_seconds} s"
         yield Figure(f"CPU time of an idle sync, {many:,} files", ours / theirs, detail)
+        processes[1].terminate()
+
+        saves = (partial(_save, count, *(local for local, _ in pairs[count])) for count in (many, _FEW_FILES))
+        delays = interleave_pair(scale.load_rounds, *saves)
+        yield compare(f"time until a save arrives, {many:,} files", delays, "s", f"{_FEW_FILES} files")
 
 
 def _watch(node: Daemon, directory: Path, stack: ExitStack, **variables: str) -> tuple[Path, subprocess.Popen[str]]:
