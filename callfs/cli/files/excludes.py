@@ -13,6 +13,11 @@ _TOKEN = re.compile(r"\*\*/|\*\*|\[[!^]?[^\]/]+\]|.", re.DOTALL)
 _WILDCARDS = {"**/": "(?:.*/)?", "**": ".*", "*": "[^/]*", "?": "[^/]"}
 
 
+def is_sync_state(name: str) -> bool:
+    """Return whether some disk would take a name for that of a two-way sync's state and trash."""
+    return name.casefold() == ".callfs-sync"
+
+
 class Excludes:
     """
     A set of patterns in the style of rsync.
@@ -21,20 +26,24 @@ class Excludes:
     matches only directories. Patterns are case-sensitive, but on a case-insensitive disk they protect an entry from
     deletion in any case.
 
+    :param sync_state: whether to also exclude the names for which :func:`is_sync_state` is true.
     :raises UsageFailure: a pattern is invalid.
     """
 
-    def __init__(self, patterns: Iterable[str] = ()) -> None:
+    def __init__(self, patterns: Iterable[str] = (), *, sync_state: bool = False) -> None:
         self.patterns = tuple(patterns)
+        self._sync_state = sync_state
         self._expressions = [_compile(pattern) for pattern in self.patterns]
         self._caseless = [re.compile(each.pattern, each.flags | re.IGNORECASE) for each in self._expressions]
 
     def __contains__(self, item: Item) -> bool:
-        return _matches(self._expressions, item)
+        return (self._sync_state and is_sync_state(item.name)) or _matches(self._expressions, item)
 
     def matches(self, path: str, is_directory: bool) -> bool:
         """Return whether the entry at a relative path is excluded."""
-        return bool(self._expressions) and Item(path, Kind.DIRECTORY if is_directory else Kind.FILE) in self
+        if not (self._expressions or self._sync_state):
+            return False
+        return Item(path, Kind.DIRECTORY if is_directory else Kind.FILE) in self
 
     def matches_name(self, name: str, is_directory: bool) -> bool:
         """Return whether a pattern without a leading slash matches the name of a source itself."""

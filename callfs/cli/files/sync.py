@@ -8,12 +8,12 @@ from collections.abc import Callable, Sequence, Set
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from functools import partial
+from functools import cached_property, partial
 from operator import attrgetter
 from typing import NoReturn
 
 from callfs.cli.files.copiers import Copier
-from callfs.cli.files.excludes import Excludes
+from callfs.cli.files.excludes import Excludes, is_sync_state
 from callfs.cli.files.failures import ChangedSinceListing, NameCollision, Skipped, UsageFailure, is_fatal
 from callfs.cli.files.local_tree import RENAME_NAME, fold
 from callfs.cli.files.pairing import Pair, pair_entries
@@ -32,6 +32,7 @@ Report = Callable[[str, Item], object]
 """A callback for each change: ``copy``, ``delete``, ``rename``, ``update`` or ``chmod``, and the item."""
 PUBLISHED_NOTE = "{readers} can read the new entries in {directory}, although they come from a private directory"
 WITHHELD_NOTE = "{directory} stays readable by {readers}, but its new entries are private"
+_SYNC_STATE_NOTE = "{action} {path} because it belongs to a two-way sync"
 _ATTRIBUTES = attrgetter("mtime", "content_type", "tags", "metadata", "headers")
 
 
@@ -58,7 +59,8 @@ class SyncOptions:
     :param mirror: whether the target stands in for the source. The counterpart of a private entry is then always
         made private, even in a share, and even if the source can no longer be read.
     :param selection: the entries to compare, or ``None`` for all. The checksums of those that it names count.
-    :param excludes: the entries that are neither copied nor deleted.
+    :param excludes: the user's patterns for the entries that are neither copied nor deleted.
+    :param skip_sync_state: whether the same applies to every ``.callfs-sync`` below the roots.
     :param conflict_hint: the advice for a path that is a file in one tree and a directory in the other.
     """
 
@@ -77,7 +79,13 @@ class SyncOptions:
     mirror: bool = False
     selection: Selection | None = None
     excludes: Excludes = field(default_factory=Excludes)
+    skip_sync_state: bool = True
     conflict_hint: str = "remove or rename it first"
+
+    @cached_property
+    def ignored(self) -> Excludes:
+        """All entries that are neither copied nor deleted."""
+        return Excludes(self.excludes.patterns, sync_state=self.skip_sync_state)
 
 
 @dataclass
@@ -374,7 +382,9 @@ class Synchronizer:
         else:
             targets = [] if pair.target is None else self._target.children(pair.target)
         pairs, extraneous = pair_entries(sources, targets, self._target, pair.destination)
+        self._note_sync_state("skipped", self._source, sources)
         if self._options.delete and extraneous:
+            self._note_sync_state("kept", self._target, extraneous)
             self._in_turn(partial(self._plan_removals, extraneous))
         inherited = None
         if is_exposed:
@@ -385,7 +395,7 @@ class Synchronizer:
             replace(child, inherited=inherited) if inherited else child
             for child in pairs
             # An excluded name that resolves to an unidentified entry must still prevent the deletion of that entry.
-            if child.source not in self._options.excludes or (child.collides and extraneous)
+            if child.source not in self._options.ignored or (child.collides and extraneous)
         ]
         new = [child for child in children if child.target is None]
         is_merged = self._options.may_be_download and pair.target is not None and inherited is None
@@ -396,6 +406,13 @@ class Synchronizer:
             if readable := next((child for child in new if not child.source.private), None):
                 self._in_turn(partial(self._note_merge, readable, PUBLISHED_NOTE))
         return children
+
+    def _note_sync_state(self, action: str, tree: Tree, items: Sequence[Item]) -> None:
+        """Name the entries that are left alone although the user has not excluded them."""
+        for item in items:
+            if self._options.skip_sync_state and is_sync_state(item.name) and item not in self._options.excludes:
+                note = _SYNC_STATE_NOTE.format(action=action, path=tree.locate(item.path))
+                self._in_turn(partial(self._pool.note, note))
 
     def _check_protection(self, pair: Pair, is_restricted: bool) -> Sequence[str]:
         """Return the readers of an existing directory although it, or one above it, is private like its source."""
@@ -452,7 +469,7 @@ class Synchronizer:
         """Return whether a target entry matches a pattern under the path that a dry run would see."""
         if self._old_paths:
             target = replace(target, path=self._old_path(target.path))
-        return target in self._options.excludes
+        return target in self._options.ignored
 
     def _check_name(self, path: str) -> None:
         """Raise the error that creating an entry with a suspicious name would raise."""
@@ -653,7 +670,7 @@ class Synchronizer:
             raise FileExistsError(f"{problem} that --delete must keep, completely or in part; remove it first")
 
         def children(item: Item) -> list[Item]:
-            return [child for child in self._list_source(item) if child not in self._options.excludes]
+            return [child for child in self._list_source(item) if child not in self._options.ignored]
 
         # Read the replacement now, so that its errors and its files count before anything is deleted.
         for item in walk(
@@ -689,6 +706,7 @@ class Synchronizer:
             found = self._target.children(item)
             included = [child for child in found if self._may_delete(child)]
             if len(included) < len(found):
+                self._note_sync_state("kept", self._target, found)
                 _add_with_ancestors(kept, item.path)
             return included
 

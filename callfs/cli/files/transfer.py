@@ -14,8 +14,16 @@ import click
 from callfs.cli.files.browse import write_to_stdout
 from callfs.cli.files.common import F, implied_option, jobs_option, printable
 from callfs.cli.files.copiers import Downloader, Uploader
-from callfs.cli.files.excludes import Excludes
-from callfs.cli.files.failures import STATUS_HELP, NameCollision, UsageFailure, attempt_all, hint, report_failures
+from callfs.cli.files.excludes import Excludes, is_sync_state
+from callfs.cli.files.failures import (
+    STATUS_HELP,
+    NameCollision,
+    Skipped,
+    UsageFailure,
+    attempt_all,
+    hint,
+    report_failures,
+)
 from callfs.cli.files.home_hint import home_instead_of, suggest_home_if_denied
 from callfs.cli.files.local_arguments import local_argument, local_sources
 from callfs.cli.files.local_tree import LocalTree, fold
@@ -156,6 +164,8 @@ def _get(
         _note_excluded(remote.path, pool)
         return
     into = target_is_directory and not (root.is_directory and _has_same_name(destination, remote.name))
+    if is_sync_state(remote.name if into else Path(destination).name):
+        raise Skipped("skipped because a two-way sync keeps its state under that name; choose another name")
     directory = Path(destination) if into else Path(destination).parent
     with hint(FileExistsError, "it is not a directory, so choose another target"):
         if not options.dry_run:

@@ -109,7 +109,7 @@ class Changes:
 
     def add(self, kind: str, path: str, is_directory: bool) -> None:
         """Record a change other than a move."""
-        if not self._task.options.excludes.covers(path, is_directory):
+        if not self._task.options.ignored.covers(path, is_directory):
             # A new directory's entries have changes of their own, and may be moves.
             recursive = kind not in ("created", "modified", "attributes")
             # On Windows, making a directory private does not protect the descendants with permissions of their own.
@@ -126,7 +126,7 @@ class Changes:
             carried.update(selection.moved(old, new))
         if is_directory:
             self._prepared.clear()
-        is_excluded = any(options.excludes.covers(path, is_directory) for path in (old, new))
+        is_excluded = any(options.ignored.covers(path, is_directory) for path in (old, new))
         move = (
             _Move(old, new, is_stale=bool(carried)) if options.delete and old and new and not is_excluded else None
         )

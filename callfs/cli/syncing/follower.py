@@ -254,7 +254,7 @@ class Follower:
             changes.unconfirmed.update(paths)  # replacing an entry of another type reads the source again
             self._save()  # this fails if another process has the target
             try:
-                synchronizer.delete(options.allow_empty or self._feed.has_files(options.excludes))
+                synchronizer.delete(options.allow_empty or self._feed.has_files(options.ignored))
             except UsageFailure as refusal:
                 self._fail(str(refusal), paths)
             collected.raise_fatal()

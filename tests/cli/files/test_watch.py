@@ -654,3 +654,20 @@ def test_a_file_with_readers_of_its_own_is_closed_with_its_directory(files, site
     )
     files.change(f"{site.main}/closed", mode=0o700)
     assert following.catch_up() == ["chmod closed", "chmod closed/deep/pay"]
+
+
+def test_watching_leaves_the_state_of_a_two_way_sync_alone(site, files, folder):
+    site.write("d/file", "e/file", "new")
+    following = site.follow(folder / "copy", delete=True)
+    kept = [folder / "copy" / each / ".callfs-sync/work" for each in ("", "d")]
+    for path in kept:
+        path.parent.mkdir()
+        path.write_text("mine")
+    files.remove(f"{site.main}/d", recursive=True)
+    site.move("new", ".callfs-sync/work")
+    site.move(".callfs-sync", "out")
+    site.move("e", ".CALLFS-SYNC")
+    following.catch_up()
+    assert [path.read_text() for path in kept] == ["mine", "mine"]
+    assert sorted(os.listdir(folder / "copy")) == [".callfs-sync", "d", "keep", "out"]
+    assert (folder / "copy/out/work").read_text() == "new"
