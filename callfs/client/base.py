@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from http import HTTPStatus
 from types import TracebackType
-from typing import Any, Self
+from typing import Any, NoReturn, Self
 from urllib.parse import quote, urlencode
 
 from callfs.client import calls
@@ -17,7 +17,8 @@ from callfs.client.arguments import ServerPath, path_text
 from callfs.client.bodies import Body
 from callfs.client.connections import ConnectionPool, Request, Response
 from callfs.client.errors import CallFSError, NotCallFS, parse_error_response
-from callfs.client.retries import Retries, may_have_executed, may_retry
+from callfs.client.origin import OriginCheck
+from callfs.client.retries import Retries, is_cut, may_have_executed, may_retry
 from callfs.client.values import NOT_CALLFS
 
 PAGE_ENTRIES = 1000
@@ -25,6 +26,8 @@ FILES = "/v1/files"
 STORED_KEY = re.compile(r"cfs_(?P<id>\w+)_[0-9a-f]{40}")
 
 _KEY = re.compile(r"[\x21-\x7e]+")
+_ABSENCE_STATUSES = (HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND, HTTPStatus.GONE)
+"""The statuses from which callers conclude that something no longer exists, or is hidden."""
 
 
 class BaseClient:
@@ -45,6 +48,7 @@ class BaseClient:
         self._key = key
         headers = {"Authorization": f"Bearer {key}"}
         self._connections = ConnectionPool(url, headers, timeout_seconds, tls, address=address)
+        self._origin = OriginCheck(self._connections.health)
         self._retries = Retries(patience_seconds)
         self.url = self._connections.url
         self._stores_attributes = False
@@ -91,10 +95,16 @@ class BaseClient:
     def _send_once(self, request: Request) -> Response:
         response = self._connections.send(request)
         if response.status < HTTPStatus.MULTIPLE_CHOICES:
+            if self._origin.is_foreign(response):
+                response.close()
+                raise NotCallFS(NOT_CALLFS)
             if response.is_large_transfer:
                 self._retries.note_admission()
             return response
-        error = parse_error_response(response.status, response.reason, response.headers, response.read())
+        body = response.read()
+        if response.status in _ABSENCE_STATUSES and self._origin.is_foreign(response):
+            body = b""  # a gateway's error code can equal one of ours
+        error = parse_error_response(response.status, response.reason, response.headers, body)
         if request.method == "HEAD" and error.status == HTTPStatus.SERVICE_UNAVAILABLE:
             # A HEAD response has no body to say that the server is busy. Such a server refuses any request.
             with suppress(CallFSError):
@@ -110,6 +120,8 @@ class BaseClient:
             is_uncertain |= request.method not in ("GET", "HEAD") and may_have_executed(error)
             if is_uncertain:  # a retry can even be refused because the first attempt succeeded
                 error.add_note("an attempt got no response, so the request may have taken effect")
+            if not request.restarts and request.body.started and is_cut(error):
+                return False
             can_resend = self._connections.has_responded and (request.body.repeatable or not request.body.started)
             return can_resend and may_retry(error, idempotent=request.repeatable)
 
@@ -126,9 +138,19 @@ def path_target(path: ServerPath, query: Mapping[str, str] | None = None, route:
 def parse_json(body: bytes) -> Any:
     """Decode a response body."""
     try:
-        return json.loads(body)
+        value = json.loads(body)
     except ValueError as error:
         raise NotCallFS(NOT_CALLFS) from error
+    if not isinstance(value, dict):
+        raise NotCallFS(NOT_CALLFS)
+    return _Fields(value)
+
+
+class _Fields(dict[str, Any]):
+    """The fields of a response. One that lacks a required field does not come from CallFS."""
+
+    def __missing__(self, name: str) -> NoReturn:
+        raise NotCallFS(NOT_CALLFS)
 
 
 def json_request(

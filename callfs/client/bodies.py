@@ -62,17 +62,22 @@ class Body:
         hasher = hashlib.sha256()
         for chunk in self._chunks():
             hasher.update(chunk)
-        return hasher.digest()
+        self._sha256 = hasher.digest()
+        return self._sha256
 
     def __iter__(self) -> Iterator[bytes]:
         """Yield the chunks to send."""
         self.started = True
-        self._report(-self._reported)
+        self.undo_progress()
         for chunk in self._chunks():
             if not self.repeatable:
                 self._sent_hash.update(chunk)
             yield chunk
             self._report(len(chunk))
+
+    def undo_progress(self) -> None:
+        """Take back the bytes that were reported, because they are sent again."""
+        self._report(-self._reported)
 
     def _report(self, count: int) -> None:
         # Track the total so that resent bytes are counted only once.

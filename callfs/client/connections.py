@@ -55,6 +55,7 @@ class Request:
     :param wait_seconds: how long the server is asked to hold the request, which extends the response timeout.
     :param is_listing: whether to ask for a compressed response, which :meth:`Response.read` then decodes.
     :param is_download: whether the response is the content of a file, for which the request may be queued.
+    :param restarts: whether it is sent again from the start if the connection is cut.
     """
 
     method: str
@@ -65,6 +66,7 @@ class Request:
     wait_seconds: float = 0.0
     is_listing: bool = False
     is_download: bool = False
+    restarts: bool = True
 
 
 class Response:
@@ -228,15 +230,20 @@ class ConnectionPool:
 
         :raises ConnectionFailed: the server has not responded within a few seconds.
         """
+        response, body = self.health()
+        if response.status < HTTPStatus.MULTIPLE_CHOICES:
+            return None
+        return parse_error_response(response.status, response.reason, response.headers, body)
+
+    def health(self) -> tuple[Response, bytes]:
+        """Like :meth:`probe`, but return the response and its body."""
         timeout_seconds = min(self._timeout_seconds, _PROBE_SECONDS)
         pool = ConnectionPool(self.url, {}, timeout_seconds, self._tls, address=self._address)
         with closing(pool):
             response = pool.send(Request(method="GET", target="/health"))
             body = response.read()
         self.has_responded = True
-        if response.status < HTTPStatus.MULTIPLE_CHOICES:
-            return None
-        return parse_error_response(response.status, response.reason, response.headers, body)
+        return response, body
 
     def _keeps_waiting(self, waits: int) -> bool:
         """Return whether a transfer that has stalled for a number of timeouts may be queued behind another."""

@@ -103,7 +103,7 @@ class InvalidLogin(ValueError):
 
 
 class NotCallFS(CallFSError):
-    """The server at this URL is not a CallFS server."""
+    """The server at this URL is not a CallFS server, or a proxy has responded in its place."""
 
 
 class ContentDamaged(CallFSError):

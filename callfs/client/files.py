@@ -17,11 +17,11 @@ from callfs.client.base import FILES, json_request, path_target
 from callfs.client.bodies import Progress
 from callfs.client.connections import Request, Response
 from callfs.client.downloads import Download, Fetch
-from callfs.client.errors import ApiError, FileNotFound, NotADirectory
+from callfs.client.errors import ApiError, FileNotFound, NotADirectory, NotCallFS
 from callfs.client.history import HISTORY, Retention, parse_retention
 from callfs.client.moves import Moved, parse_moved
 from callfs.client.readers import ReaderMethods
-from callfs.client.values import READERS_HEADER, Entry, Stored, from_headers, from_listing
+from callfs.client.values import NOT_CALLFS, READERS_HEADER, Entry, Stored, from_headers, from_listing
 
 MAX_DEPTH = 1000
 SEARCH = "/v1/search"
@@ -324,6 +324,8 @@ class FileMethods(ReaderMethods):
 
 def parse_stored(response: Response) -> Stored:
     """Return the result of a write from its response."""
+    if not ("Location" in response.headers and "ETag" in response.headers):
+        raise NotCallFS(NOT_CALLFS)
     path = unquote(response.headers["Location"]).partition(FILES)[2]
     return Stored(
         path, response.headers["ETag"], response.status == HTTPStatus.CREATED, response.headers.get(READERS_HEADER)

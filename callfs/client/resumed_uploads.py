@@ -25,15 +25,16 @@ from callfs.client.errors import (
     CallFSError,
     ChecksumMismatch,
     ConnectionFailed,
-    NotFound,
-    PreconditionFailed,
 )
 from callfs.client.retries import GATEWAY_STATUSES, Retries
 from callfs.client.values import READERS_HEADER, Stored
 from callfs.runtime.portable import local_os, lock, user_directory
 
 MIN_RESUMABLE_BYTES = 32 * 1024 * 1024
-"""The minimum size for a resumable upload. A smaller file is sent in one request and restarted on failure."""
+"""The size from which a file is sent as a resumable upload at once. That costs more requests and disk writes."""
+
+MIN_RESUMED_BYTES = 1024 * 1024
+"""The size from which content is sent as a resumable upload after an attempt with one request was interrupted."""
 
 MAX_REQUEST_BYTES = 90 * 1024 * 1024
 """The maximum size of a body. Some proxies refuse more than 100 MB, and each request costs a round trip."""
@@ -72,6 +73,8 @@ class Uploader:
         target: str,
         metadata: Mapping[str, str],
         conditions: Mapping[str, str],
+        finish: Callable[[Stored], Stored],
+        first_attempt: Callable[[], Stored | None] | None = None,
     ) -> Stored:
         """
         Upload a file, resuming an earlier upload if there is one.
@@ -81,9 +84,11 @@ class Uploader:
         :param target: the request target of the file.
         :param metadata: the upload metadata.
         :param conditions: the headers for the write's preconditions, tags and user metadata.
+        :param finish: called with the result of a resumable upload, and returns the final one.
+        :param first_attempt: sends the file in one request, and returns ``None`` if that was cut. It is not called
+            if an earlier call was interrupted.
         :raises callfs.client.errors.NotFound: the server does not support resumable uploads.
         """
-        replaces = self._retries.run(lambda: etag_of(self._send_once, target), is_transient) is not None
         # Identify the upload by digest. The content can change while the size and mtime stay the same, and the
         # server verifies the digest that it was given when the upload was created.
         digest = b64encode(body.digest()).decode()
@@ -93,26 +98,24 @@ class Uploader:
             "Upload-Metadata": encode_metadata(metadata),
             "Repr-Digest": f"sha-256=:{digest}:",
         }
-        attributes = [
-            f"{name}: {value}" for name, value in conditions.items() if not name.startswith(("If-", "X-CallFS-If-"))
-        ]
+        # An upload keeps the preconditions with which it was created, so a call with others must not resume it.
+        attributes = [f"{name}: {value}" for name, value in conditions.items()]
         identity = (self._url, source or "", digest, *metadata.values(), *attributes)
         with self._unsaved_state() if source is None else _open_state(identity) as state:
+            if first_attempt is not None and state.is_new and (stored := _try_first(first_attempt, state)):
+                return stored
+            replaces = self._retries.run(lambda: etag_of(self._send_once, target), is_transient) is not None
             upload = _Upload(self._send_once, self._retries, body, headers, state)
             try:
                 if state.url:
                     self._retries.run(lambda: self._discard_if_replaced(state, target), is_transient)
                 response = upload.run()
-            except (NotFound, PreconditionFailed):
+            except ApiError:
                 upload.set_offset(0)  # Reset the progress, since the caller may fall back to a single request.
                 raise
             state.clear()
-        return Stored(
-            unquote(response.headers["X-CallFS-Path"]),
-            response.headers["ETag"],
-            not replaces,
-            response.headers.get(READERS_HEADER),
-        )
+        path, readers = unquote(response.headers["X-CallFS-Path"]), response.headers.get(READERS_HEADER)
+        return finish(Stored(path, response.headers["ETag"], not replaces, readers))
 
     @contextmanager
     def _unsaved_state(self) -> Iterator[_UploadState]:
@@ -130,6 +133,19 @@ class Uploader:
         finished = etag_of(self._send_once, state.url)
         if finished and finished != etag_of(self._send_once, target):
             state.clear()
+
+
+def _try_first(attempt: Callable[[], Stored | None], state: _UploadState) -> Stored | None:
+    """Make the first attempt. The empty state file remains only if that is interrupted, also by a crash."""
+    try:
+        stored = attempt()
+    except ApiError as error:
+        if error.code:
+            state.clear()
+        raise
+    if stored is not None:
+        state.clear()
+    return stored
 
 
 def etag_of(send_once: SendOnce, target: str) -> str | None:
@@ -150,10 +166,15 @@ def etag_of(send_once: SendOnce, target: str) -> str | None:
 
 
 class _UploadState:
-    """The URL of an upload, persisted in a state file. Without a path, the URL is kept only in memory."""
+    """
+    The URL of an upload, persisted in a state file. Without a path, the URL is kept only in memory.
 
-    def __init__(self, path: Path | None) -> None:
+    :ivar is_new: whether no earlier call has left the file.
+    """
+
+    def __init__(self, path: Path | None, is_new: bool = True) -> None:
         self._path = path
+        self.is_new = is_new
         self.url = ""
         if path is not None:
             with suppress(OSError):
@@ -187,13 +208,14 @@ def _open_state(key_parts: tuple[str, ...]) -> Iterator[_UploadState]:
     try:
         local_os.makedirs(directory, 0o700, exist_ok=True)
         _delete_expired(directory)
+        is_new = not path.exists()
         descriptor = local_os.open(path, os.O_RDWR | os.O_CREAT | local_os.O_CLOEXEC, 0o600)
         lock(descriptor)
         is_locked = True
     except OSError:
         is_locked = False
     try:
-        yield _UploadState(path if is_locked else None)
+        yield _UploadState(path, is_new) if is_locked else _UploadState(None)
     finally:
         if descriptor is not None:
             os.close(descriptor)

@@ -27,6 +27,8 @@ LASTING_TIMEOUTS = 2
 
 on_busy: ContextVar[Callable[[], object] | None] = ContextVar("callfs.client.on_busy", default=None)
 """A function that is called before each wait for a busy server."""
+waits_out_outages: ContextVar[bool] = ContextVar("callfs.client.waits_out_outages", default=True)
+"""Whether to retry after an error that :func:`looks_like_outage`."""
 on_retry: ContextVar[Callable[[CallFSError], object] | None] = ContextVar("callfs.client.on_retry", default=None)
 """A function that is called with the error before each wait for another attempt. It can raise to prevent that."""
 
@@ -52,6 +54,16 @@ def may_have_executed(error: CallFSError) -> bool:
         # Retry-After indicates that the server did not execute the request.
         return error.retry_after_seconds is None and not error.code and error.status in GATEWAY_STATUSES
     return False
+
+
+def is_cut(error: CallFSError) -> bool:
+    """Return whether a connection has failed for another reason than a busy server."""
+    return isinstance(error, ConnectionFailed) and not error.is_busy
+
+
+def looks_like_outage(error: CallFSError) -> bool:
+    """Return whether the server has not answered. A proxy that refuses one request can give the same impression."""
+    return is_cut(error) or (isinstance(error, ApiError) and not error.code and error.status in GATEWAY_STATUSES)
 
 
 class Retries:
@@ -103,6 +115,8 @@ class Retries:
                 if error.is_busy:
                     error.is_lasting |= self._note_refusal(now) or wait > self._timeout_seconds
                 if not retryable(error) or now + wait > deadline:
+                    raise
+                if looks_like_outage(error) and not waits_out_outages.get():
                     raise
                 if (report := on_retry.get()) is not None:
                     report(error)

@@ -12,7 +12,7 @@ from urllib.parse import parse_qsl, unquote
 
 from callfs.client.errors import NotCallFS
 
-NOT_CALLFS = "the server at this URL is not a CallFS server"
+NOT_CALLFS = "the server at this URL is not a CallFS server, or a proxy has responded in its place"
 OTHERS_MAY_READ = 0o004
 READERS_HEADER = "X-CallFS-Readers"
 TAGS_HEADER = "X-CallFS-Tags"

@@ -8,7 +8,7 @@ import re
 import socket
 import stat
 from base64 import b64encode
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
@@ -45,6 +45,7 @@ from callfs.client.errors import (
 )
 from callfs.client.files import SEARCH, FileMethods, match_headers, parse_stored, private_headers
 from callfs.client.readers import DIRECTORY, KEEP, LOCAL, PRIVATE, check_intent
+from callfs.client.retries import is_cut, may_have_executed
 from callfs.client.values import (
     METADATA_PREFIX,
     READERS_HEADER,
@@ -59,6 +60,11 @@ from callfs.client.values import (
 
 _METADATA_KEY = re.compile(r"[A-Za-z0-9_.-]+")
 _SET_MTIME = "X-CallFS-Set-MTime"
+_RESUMABLE_REFUSALS = (NotFound, InsufficientStorage, RateLimited, PreconditionFailed)
+"""
+The errors after which one request may succeed, or give a better error. The server has no resumable uploads, no room
+for one on its own disk, or a conflict, for which they have only one status.
+"""
 
 
 class WriteMethods(FileMethods):
@@ -102,7 +108,7 @@ class WriteMethods(FileMethods):
         :param headers: response headers to serve with the file: ``Cache-Control``, ``Content-Disposition``,
             ``Content-Encoding`` and ``Content-Language``. Servers up to 0.5.0 get them just after the content of a
             resumable upload, which then needs the level ``write``. That concerns streams from 16 MiB, local files
-            from 32 MiB and other content above 90 MiB.
+            from 32 MiB, other content above 90 MiB, and interrupted uploads.
         :param progress: called with the number of bytes just sent.
         """
         path = path_text(path)
@@ -142,13 +148,13 @@ class WriteMethods(FileMethods):
         self, path: str, body: Body, media_type: str, conditions: Mapping[str, str], mtime: datetime | None = None
     ) -> Stored:
         """Send content in one request if a proxy would accept that, and otherwise in parts."""
-        if not (isinstance(body, RangedBody) and body.size > resumed_uploads.MAX_REQUEST_BYTES):
+        if not isinstance(body, RangedBody):
             return self._put(path, body, media_type, conditions, mtime)
+        if body.size <= resumed_uploads.MAX_REQUEST_BYTES:
+            return self._put_or_resume(None, body, path, media_type, conditions, mtime)
         try:
             return self._send_in_parts(None, body, path, media_type, conditions, mtime)
-        except (NotFound, InsufficientStorage, RateLimited, PreconditionFailed) as error:
-            # The server has no resumable uploads, no room for one on its own disk, or a conflict, for which they
-            # have only one status.
+        except _RESUMABLE_REFUSALS as error:
             refusal = error
         try:
             return self._put(path, body, media_type, conditions, mtime)
@@ -157,8 +163,50 @@ class WriteMethods(FileMethods):
                 raise refusal from None
             raise
 
+    def _put_or_resume(
+        self,
+        source: str | None,
+        body: RangedBody,
+        path: str,
+        media_type: str,
+        conditions: Mapping[str, str],
+        mtime: datetime | None,
+    ) -> Stored:
+        """Send content in one request, which is fastest. Once that was interrupted, use a resumable upload."""
+        put = partial(self._put, path, body, media_type, conditions, mtime)
+        if body.size < resumed_uploads.MIN_RESUMED_BYTES:
+            return put()
+        is_resuming = True
+
+        def first_attempt() -> Stored | None:
+            nonlocal is_resuming
+            try:
+                return put(restarts=False)
+            except CallFSError as error:
+                may_repeat = _is_idempotent(conditions) or not may_have_executed(error)
+                is_resuming = is_cut(error) and body.started and may_repeat
+                if not is_resuming:
+                    raise
+            body.undo_progress()
+            return None
+
+        try:
+            return self._send_in_parts(source, body, path, media_type, conditions, mtime, first_attempt)
+        except ApiError as error:
+            is_blocked = not error.code and error.status < HTTPStatus.INTERNAL_SERVER_ERROR  # by a proxy
+            if not (is_resuming and (is_blocked or isinstance(error, _RESUMABLE_REFUSALS))):
+                raise
+        return put()
+
     def _put(
-        self, path: str, body: Body, media_type: str, conditions: Mapping[str, str], mtime: datetime | None
+        self,
+        path: str,
+        body: Body,
+        media_type: str,
+        conditions: Mapping[str, str],
+        mtime: datetime | None,
+        *,
+        restarts: bool = True,
     ) -> Stored:
         """Send content in one request, unless it is a long stream."""
         headers = {**conditions, _SET_MTIME: mtime.isoformat()} if mtime else dict(conditions)
@@ -172,10 +220,8 @@ class WriteMethods(FileMethods):
         headers["Content-Type"] = media_type
         if body.repeatable:
             headers["Content-Digest"] = f"sha-256=:{b64encode(body.digest()).decode()}:"
-        idempotent = "If-None-Match" not in conditions and conditions.get("If-Match", "*") == "*"
-        response = self._execute(
-            Request(method="PUT", target=path_target(path), headers=headers, body=body, repeatable=idempotent)
-        )
+        request = Request(method="PUT", target=path_target(path), headers=headers, body=body, restarts=restarts)
+        response = self._execute(replace(request, repeatable=_is_idempotent(conditions)))
         stored = parse_stored(response) if body.repeatable else self._verify(path, parse_stored(response), body)
         return stored if "X-CallFS-MTime" in response.headers else self._ensure_mtime(path, stored, mtime)
 
@@ -260,8 +306,9 @@ class WriteMethods(FileMethods):
         """
         Upload a local file, preserving its modification time. The parameters are the same as for :meth:`write`.
 
-        If a large upload is interrupted, calling this method again resumes it. If the file grows during the upload,
-        the stored file has the length that it had at the start.
+        If a large upload is interrupted, calling this method again resumes it. A file of 1 to 32 MiB starts over
+        once, and is resumed from then on. If the file grows during the upload, the stored file has the length that
+        it had at the start.
 
         :param sha256: the digest that the content must have. The source must then be a regular file.
         :raises OSError: the local file cannot be read.
@@ -313,10 +360,11 @@ class WriteMethods(FileMethods):
         conditions: Mapping[str, str],
         mtime: datetime | None,
     ) -> Stored:
-        """Send a file. If it is large, a later call with the same ``source`` can resume the upload."""
-        if body.size >= resumed_uploads.MIN_RESUMABLE_BYTES:
-            with suppress(NotFound):  # the server does not support resumable uploads
-                return self._send_in_parts(source, body, path, media_type, conditions, mtime)
+        """Send a file. Unless it is small, a later call with the same ``source`` can resume the upload."""
+        if body.size < resumed_uploads.MIN_RESUMABLE_BYTES:
+            return self._put_or_resume(source, body, path, media_type, conditions, mtime)
+        with suppress(NotFound):  # the server does not support resumable uploads
+            return self._send_in_parts(source, body, path, media_type, conditions, mtime)
         return self._put(path, body, media_type, conditions, mtime)
 
     def _send_in_parts(
@@ -327,6 +375,7 @@ class WriteMethods(FileMethods):
         media_type: str,
         conditions: Mapping[str, str],
         mtime: datetime | None,
+        first_attempt: Callable[[], Stored | None] | None = None,
     ) -> Stored:
         """See :meth:`callfs.client.resumed_uploads.Uploader.send`."""
         overwrite = "false" if "If-None-Match" in conditions else "true"
@@ -334,9 +383,8 @@ class WriteMethods(FileMethods):
         metadata |= {"mtime": mtime.isoformat()} if mtime else {}
         metadata |= _header_metadata(conditions)
         uploader = resumed_uploads.Uploader(self.url, self._send_once, self._retries)
-        return self._ensure_headers(
-            uploader.send(source, body, path_target(path), metadata, conditions), conditions
-        )
+        ensure_headers = partial(self._ensure_headers, sent=conditions)
+        return uploader.send(source, body, path_target(path), metadata, conditions, ensure_headers, first_attempt)
 
     def _verify(self, path: str, stored: Stored, body: Body) -> Stored:
         entry = self.stat(path)
@@ -359,6 +407,11 @@ class WriteMethods(FileMethods):
     def delete_upload(self, upload_id: str) -> None:
         """Delete an unfinished upload and its data. Administrators can delete any user's."""
         self._execute(Request(method="DELETE", target=f"{resumed_uploads.UPLOADS}/{quote(upload_id, safe='')}"))
+
+
+def _is_idempotent(conditions: Mapping[str, str]) -> bool:
+    """Return whether a write with these preconditions succeeds again after it has succeeded."""
+    return "If-None-Match" not in conditions and conditions.get("If-Match", "*") == "*"
 
 
 def _intent(private: bool, readers: str | None) -> str | None:
