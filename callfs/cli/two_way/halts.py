@@ -119,3 +119,13 @@ def deletions_wait(count: int, failed: str) -> Halt:
         f"not deleted on the server{others} because {failed} could not be uploaded and may be a new name",
         {"--resolve delete": "delete anyway"},
     )
+
+
+def key_limited(root: str, limit: str, url: str) -> Halt:
+    """Return the halt for a login whose key does not reach the remote directory."""
+    return Halt(
+        f"this login's key is limited to {limit}, so it cannot read {root}; your local files are unchanged. "
+        f"A second login replaces the first unless it has another name. Log in again with a key for {root}, and "
+        f"save the key for {limit} with 'callfs login {url} --name NAME', to use it as NAME:{limit}",
+        {"": "continue after that"},
+    )

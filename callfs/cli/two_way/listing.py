@@ -9,13 +9,13 @@ the server refuse the cursor.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from itertools import chain
 
+from callfs.cli.files.failures import ends_batch
 from callfs.cli.two_way import halts
 from callfs.cli.two_way.planning.values import DIRECTORY, UNMEASURED, RemoteEntry, Subtrees
 from callfs.cli.two_way.server import Server
 from callfs.cli.two_way.state import State
-from callfs.client import Change, CursorExpired, PermissionDenied
+from callfs.client import CallFSError, Change, CursorExpired, PermissionDenied
 from callfs.client.parallel import run_all
 
 _REFUSED = "refused"
@@ -31,7 +31,8 @@ class Listing:
     The maintainer of :attr:`State.remote`, and of the tables that describe it.
 
     :param observe: called with each change and its relative paths.
-    :ivar errors: the reason for each stale path that could not be looked up.
+    :ivar errors: the reason for each stale path that could not be looked up. Only a new change, or the
+        next pass, tries it again.
     """
 
     def __init__(
@@ -61,16 +62,19 @@ class Listing:
         state, self._epoch = self._state, None
         self._read_feed()
         for _ in range(_MAX_FETCHES):
-            if not state.stale:
+            if not (due := {path: state.stale[path] for path in state.stale if path not in self.errors}):
                 break
-            self._fetch(dict(state.stale))
-            state.stale.replace({})
+            self._fetch(due)
+            self._keep_failed()
             self._read_feed()
         self._server.check_root()  # the feed is silent about a directory that is no longer readable
         if (user := state.settings.get("user", self._server.user)) != self._server.user:
             raise halts.other_login(user, state.settings["url"])
         state.settings.put("user", user)
         state.settings.put("url", self._server.client.url)
+
+    def _keep_failed(self) -> None:
+        self._state.stale.replace({path: self._state.stale[path] for path in self.errors})
 
     def _read_feed(self) -> None:
         settings = self._state.settings
@@ -109,9 +113,11 @@ class Listing:
         self._observe(change, path, source)
 
     def _mark(self, path: str, with_descendants: bool) -> None:
+        self.errors.pop(path, None)
         self._state.stale.put(path, with_descendants or self._state.stale.get(path, False))
 
     def _fetch(self, stale: Mapping[str, bool]) -> None:
+        """Look up some stale paths. Those that fail keep their entries, and get an error."""
         state = self._state
         if not self._server.user:
             self._server.check_root()
@@ -122,28 +128,46 @@ class Listing:
             paths = [path for path in stale if not trees.covers(path.rpartition("/")[0])]
         missing = {path for path in state.remote if trees.covers(path)} if trees else set()
         missing.update(paths)
+        self.errors = {path: error for path, error in self.errors.items() if not trees.covers(path)}
+        old_etags = (
+            {state.remote[path].etag for path in missing if path in state.remote} if state.measured else set()
+        )
         listings: dict[str, dict[str, RemoteEntry]] = {}
         found = run_all(lambda path: self._look_up(path, path in trees, listings), paths, jobs=self._jobs)
-        for path, entry in chain.from_iterable(found):
-            missing.discard(path)
-            self._store(path, entry)
+        failed = Subtrees()
+        for top, entries in zip(paths, found, strict=True):
+            if isinstance(entries, Exception):
+                self.errors[top] = entries
+                missing.discard(top)
+                failed.update({top} & trees)
+                continue
+            for path, entry in entries:
+                missing.discard(path)
+                old_etags.discard(entry.etag)
+                self._store(path, entry)
         for path in missing:
-            state.remote.put(path, None)
+            if not failed.covers(path):
+                state.remote.put(path, None)
         for directory in [each for each in state.shared if trees.covers(each) or each in stale]:
             state.shared.put(directory, None)
-        if state.measured:
-            etags = {entry.etag for entry in state.remote.values()}
-            state.measured.replace({etag: digest for etag, digest in state.measured.items() if etag in etags})
+        old_etags.difference_update(state.remote[path].etag for path in missing if path in state.remote)
+        for etag in old_etags & state.measured.keys():
+            state.measured.put(etag, None)
 
     def _look_up(
         self, path: str, with_descendants: bool, listings: dict[str, dict[str, RemoteEntry]]
-    ) -> Iterable[tuple[str, RemoteEntry]]:
+    ) -> Iterable[tuple[str, RemoteEntry]] | Exception:
         if not path:
             return self._server.list("", recursive=True)
-        if (entry := self._server.entry(path, listings)) is None:
-            return []
-        if with_descendants and entry.digest == DIRECTORY and not entry.is_foreign:
-            return [(path, entry), *self._server.list(path, recursive=True)]
+        try:
+            if (entry := self._server.entry(path, listings)) is None:
+                return []
+            if with_descendants and entry.digest == DIRECTORY and not entry.is_foreign:
+                return [(path, entry), *self._server.list(path, recursive=True)]
+        except CallFSError as error:
+            if not is_about_one_entry(error):
+                raise
+            return error.with_traceback(None)
         return [(path, entry)]
 
     def _store(self, path: str, entry: RemoteEntry) -> None:
@@ -153,3 +177,8 @@ class Listing:
         elif path in state.local and state.local[path].digest == entry.digest:
             entry = entry._replace(digest=state.local[path].digest)  # one object instead of two
         state.remote.put(path, entry)
+
+
+def is_about_one_entry(error: CallFSError) -> bool:
+    """Return whether a pass can continue after a failed lookup."""
+    return not (isinstance(error, halts.Halt) or ends_batch(error))

@@ -5,24 +5,30 @@ from __future__ import annotations
 import hashlib
 import sys
 from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from functools import partial
 
-from callfs.cli.files.failures import UsageFailure
+from callfs.cli.files.failures import UsageFailure, is_fatal
 from callfs.cli.files.trees import is_relative, parent
 from callfs.cli.two_way import halts
 from callfs.cli.two_way.planning.values import DIRECTORY, UNMEASURED, Operation, RemoteEntry
 from callfs.client import (
+    CallFSError,
     ChangePage,
     Client,
+    ConnectionFailed,
     ContentChanged,
     Entry,
     FileNotFound,
     Moved,
     NotADirectory,
+    OutcomeUnknown,
     PermissionDenied,
     ServiceUnavailable,
 )
 from callfs.client.bodies import Progress
 from callfs.client.readers import EXPLICIT, LOCAL, PRIVATE
+from callfs.client.retries import looks_like_outage, waits_out_outages
 
 
 class Server:
@@ -41,6 +47,8 @@ class Server:
         self.private_root: str | None = None
         self.may_be_missing = False
         self.user = ""
+        self._blocked: set[str] = set()
+        """The paths whose last request has failed as in an outage, although there was none."""
 
     def locate(self, path: str) -> str:
         """Return the absolute form of a path."""
@@ -62,11 +70,39 @@ class Server:
         except (FileNotFound, NotADirectory, PermissionDenied) as error:
             if self.may_be_missing and isinstance(error, FileNotFound):
                 return
-            raise halts.root_unavailable(self.locate("")) from error
+            raise self._root_halt() from error
         if access.type != "directory" or access.level == "none":
-            raise halts.root_unavailable(self.locate(""))
+            raise self._root_halt()
         self.user = access.user
         self.private_root = max((each.path for each in access.private), key=len, default=None)
+
+    def _root_halt(self) -> halts.Halt:
+        limit = self.client.me().path
+        if f"{self.root}/".startswith(f"{limit.rstrip('/')}/"):
+            return halts.root_unavailable(self.locate(""))
+        return halts.key_limited(self.locate(""), limit, self.client.url)
+
+    @contextmanager
+    def _about(self, path: str, *, is_change: bool = False, is_lookup: bool = False) -> Iterator[None]:
+        """
+        Make an apparent outage in the block the error of one entry, if the server answers other requests.
+
+        The client waits for the end of such an error only once, so that it does not delay every pass.
+        """
+        token = waits_out_outages.set(path not in self._blocked)
+        try:
+            yield
+        except CallFSError as error:
+            if isinstance(error, ConnectionFailed) and not is_lookup:  # the next round continues the operation
+                raise
+            if not looks_like_outage(error) or not self.client._origin.is_answering():
+                raise
+            self._blocked.add(path)
+            kind = OutcomeUnknown if is_change else CallFSError
+            raise kind(f"{error}; other requests succeed, so a proxy may refuse this one") from error
+        finally:
+            waits_out_outages.reset(token)
+        self._blocked.discard(path)
 
     def changes(self, cursor: str | None, wait_seconds: float = 0) -> ChangePage:
         """Return the next page of the feed."""
@@ -87,23 +123,27 @@ class Server:
         """
         Return an entry, or ``None`` if it is missing or hidden.
 
-        :param listings: a cache of private entries by directory, for one series of calls.
+        :param listings: a cache of entries by directory, for one series of calls.
         """
         try:
-            return self._convert(self.client.stat(self.locate(path)))
+            with self._about(path, is_lookup=True):
+                return self._convert(self.client.stat(self.locate(path)))
         except (FileNotFound, NotADirectory):
             return None
-        except PermissionDenied:  # its directory shows the name and mode of another user's private entry
-            if (directory := parent(path)) not in listings:
-                entries = self.list(directory, recursive=False)
-                listings[directory] = {name: entry for name, entry in entries if entry.is_private}
-            return listings[directory].get(path)
+        except CallFSError as error:
+            if is_fatal(error):
+                raise
+        # Its directory shows another user's private entry, and also one whose name a proxy refuses.
+        if (directory := parent(path)) not in listings:
+            listings[directory] = dict(self.list(directory, recursive=False))
+        return listings[directory].get(path)
 
     def list(self, path: str, *, recursive: bool) -> Iterator[tuple[str, RemoteEntry]]:
         """Yield the entries of a directory. If it has just gone or become private, the feed will say so."""
         try:
-            for entry in self.client.list(self.locate(path), recursive=recursive, details=True):
-                yield self.relative(entry.path), self._convert(entry)
+            with self._about(path, is_lookup=True) if path else nullcontext():
+                for entry in self.client.list(self.locate(path), recursive=recursive, details=True):
+                    yield self.relative(entry.path), self._convert(entry)
         except (FileNotFound, NotADirectory, PermissionDenied):
             self.check_root()
 
@@ -117,7 +157,8 @@ class Server:
     def is_shared(self, directory: str) -> bool | None:
         """Return whether anyone but the user and administrators can read a directory, or ``None`` if it is gone."""
         try:
-            access = self.client.access(self.locate(directory))
+            with self._about(directory, is_lookup=True):
+                access = self.client.access(self.locate(directory))
         except (FileNotFound, NotADirectory, PermissionDenied):
             return None
         own = f"user:{access.user}"
@@ -130,7 +171,8 @@ class Server:
 
     def upload(self, operation: Operation, source: str, if_private: str | None, progress: Progress) -> str:
         """Upload a local file if it has the planned content. Return the new entity tag."""
-        return self.client.upload(
+        upload = partial(
+            self.client.upload,
             source,
             self.locate(operation.path),
             overwrite=bool(operation.old),
@@ -139,17 +181,20 @@ class Server:
             readers=operation.readers or None,
             if_private=if_private,
             progress=progress,
-        ).etag
+        )
+        with self._about(operation.path, is_change=True):
+            return upload().etag
 
     def download(self, operation: Operation, target: str, progress: Progress, *, is_private: bool) -> None:
         """Download the planned version of a file."""
-        entry = self.client.download(self.locate(operation.path), target, private=is_private, progress=progress)
+        with self._about(operation.path):
+            entry = self.client.download(self.locate(operation.path), target, private=is_private, progress=progress)
         _check_version(entry, operation)
 
     def measure(self, operation: Operation, progress: Progress) -> bytes:
         """Return the SHA-256 of the planned version of a file."""
         hasher = hashlib.sha256()
-        with self.client.open(self.locate(operation.path)) as file:
+        with self._about(operation.path), self.client.open(self.locate(operation.path)) as file:
             _check_version(file.entry, operation)
             while chunk := file.read(256 * 1024):
                 hasher.update(chunk)
@@ -159,24 +204,29 @@ class Server:
     def mkdir(self, path: str, readers: str, if_private: str | None) -> None:
         """Create a directory, with the readers that ``callfs put`` would give it."""
         absolute = self.locate(path)
-        is_private = readers == PRIVATE or (readers == LOCAL and self.client._sharing(absolute) != EXPLICIT)
-        self.client.mkdir(absolute, private=is_private, if_private=if_private)
+        with self._about(path, is_change=True):
+            is_private = readers == PRIVATE or (readers == LOCAL and self.client._sharing(absolute) != EXPLICIT)
+            self.client.mkdir(absolute, private=is_private, if_private=if_private)
 
     def move(self, operation: Operation, if_private: str | None) -> Moved:
         """Move an entry to a free name, unless it has changed or become unreadable."""
-        return self.client.move_and_report(
+        move = partial(
+            self.client.move_and_report,
             self.locate(operation.source) + ("/" if operation.new == DIRECTORY else ""),
             self.locate(operation.path),
             if_match=operation.etag or None,
             if_readable=True,
             if_private=if_private,
         )
+        with self._about(operation.source, is_change=True):
+            return move()
 
     def remove(self, operation: Operation) -> None:
         """Delete an unchanged file or an empty directory, unless it has become unreadable."""
         # The trailing slash spares a file that has replaced the directory.
         path = self.locate(operation.path) + ("/" if operation.old == DIRECTORY else "")
-        self.client.remove(path, if_match=operation.etag or None, if_readable=True)
+        with self._about(operation.path, is_change=True):
+            self.client.remove(path, if_match=operation.etag or None, if_readable=True)
 
 
 def _check_version(entry: Entry, operation: Operation) -> None:

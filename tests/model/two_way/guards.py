@@ -50,8 +50,8 @@ GUARDS = {
     ),
     "a listing is repeated for concurrent changes": Guard(
         "listing",
-        "state.stale.replace({})\n            self._read_feed()",
-        "self._read_feed()\n            state.stale.replace({})",
+        "self._keep_failed()\n            self._read_feed()",
+        "self._read_feed()\n            self._keep_failed()",
         8,
     ),
     "the cursor covers the listing": Guard(

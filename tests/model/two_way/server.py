@@ -240,6 +240,9 @@ class MemoryClient:
             links=(),
         )
 
+    def me(self):
+        return SimpleNamespace(path="/")
+
     def _sharing(self, directory):
         return None
 
