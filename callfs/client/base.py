@@ -16,7 +16,7 @@ from callfs.client import calls
 from callfs.client.arguments import ServerPath, path_text
 from callfs.client.bodies import Body
 from callfs.client.connections import ConnectionPool, Request, Response
-from callfs.client.errors import CallFSError, NotCallFS, parse_error_response
+from callfs.client.errors import CallFSError, FileNotFound, NotCallFS, PermissionDenied, parse_error_response
 from callfs.client.origin import OriginCheck
 from callfs.client.retries import Retries, is_cut, may_have_executed, may_retry
 from callfs.client.values import NOT_CALLFS
@@ -26,8 +26,6 @@ FILES = "/v1/files"
 STORED_KEY = re.compile(r"cfs_(?P<id>\w+)_[0-9a-f]{40}")
 
 _KEY = re.compile(r"[\x21-\x7e]+")
-_ABSENCE_STATUSES = (HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND, HTTPStatus.GONE)
-"""The statuses from which callers conclude that something no longer exists, or is hidden."""
 
 
 class BaseClient:
@@ -101,10 +99,10 @@ class BaseClient:
             if response.is_large_transfer:
                 self._retries.note_admission()
             return response
-        body = response.read()
-        if response.status in _ABSENCE_STATUSES and self._origin.is_foreign(response):
-            body = b""  # a gateway's error code can equal one of ours
-        error = parse_error_response(response.status, response.reason, response.headers, body)
+        error = parse_error_response(response.status, response.reason, response.headers, response.read())
+        # Callers conclude from these that an entry is gone or hidden, and a gateway may use the same codes.
+        if isinstance(error, FileNotFound | PermissionDenied) and self._origin.is_foreign(response):
+            error = parse_error_response(response.status, response.reason, response.headers, b"")
         if request.method == "HEAD" and error.status == HTTPStatus.SERVICE_UNAVAILABLE:
             # A HEAD response has no body to say that the server is busy. Such a server refuses any request.
             with suppress(CallFSError):

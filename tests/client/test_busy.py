@@ -65,7 +65,8 @@ def test_a_refused_create_is_repeated(connect, proxy, files, home, action):
     client.stat(home)
     refused = proxy.on("PUT", "/f", action, times=2)
     assert client.write(f"{home}/f", LARGE, overwrite=False, progress=progress.append).created
-    assert (len(refused), sum(progress), files.read(f"{home}/f") == LARGE) == (2, len(LARGE), True)
+    puts = 1 if action is reset else 2  # a resumable upload follows a cut
+    assert (len(refused), sum(progress), files.read(f"{home}/f") == LARGE) == (puts, len(LARGE), True)
 
 
 @plain_only

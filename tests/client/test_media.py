@@ -74,7 +74,7 @@ def test_refused_thumbnails(files, home):
 
 @pytest.mark.parametrize(
     ("body", "headers", "error"),
-    [(plain(), {"X-CallFS-Type": "file"}, BadRequest), (b"<html>", {}, ContentDamaged)],
+    [(plain(), {"X-CallFS-Type": "file"}, BadRequest), (b"<html>", {"X-Request-ID": "0" * 16}, ContentDamaged)],
     ids=["original", "other"],
 )
 def test_another_response_is_no_thumbnail(body, headers, error):
