@@ -42,6 +42,7 @@ from callfs.client.errors import (
 from callfs.client.fsspec_batches import Planner, descendants
 from callfs.client.fsspec_files import Appender, CompressingWriter, Reader, Writer
 from callfs.client.fsspec_transactions import ConcurrentTransaction
+from callfs.client.local_modes import is_private_mode
 from callfs.client.older_servers import find
 from callfs.client.parallel import IN_FLIGHT, ReadAhead, run_all
 from callfs.client.readers import DIRECTORY, EXPLICIT, KEEP, LOCAL, PRIVATE, SOURCE, directory_of
@@ -235,7 +236,7 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     def mkdir(self, path: str, create_parents: bool = True, *, private: bool = False, mode: int = 0o777) -> None:
         """Create a directory that does not exist yet. A mode that does not let others read makes it private."""
-        private = private or not mode & stat.S_IROTH
+        private = private or is_private_mode(stat.S_IFDIR | mode)
         client, remote = self._locate(path)
         if not create_parents:
             client.stat(remote.rpartition("/")[0])
@@ -630,7 +631,7 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if mode == "append" and not os.path.isdir(lpath):  # in a transaction, fsspec would overwrite the file
             raise NotImplementedError(f"cannot upload {rpath} in mode append; open it in mode ab")
         options = self._defaults | options
-        is_closed = not local_os.stat(lpath).st_mode & stat.S_IROTH and "private" not in options
+        is_closed = is_private_mode(local_os.stat(lpath).st_mode) and "private" not in options
         if os.path.isdir(lpath):
             if is_closed:
                 self._copy_directory(rpath, LOCAL)

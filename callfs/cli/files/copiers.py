@@ -20,6 +20,7 @@ from callfs.client import (
     PreconditionFailed,
 )
 from callfs.client.bodies import Progress
+from callfs.client.local_modes import is_private_mode
 from callfs.client.readers import KEEP, LOCAL, PRIVATE, SOURCE
 from callfs.runtime.portable import local_os
 
@@ -64,7 +65,7 @@ class Uploader:
         before = local_os.stat(local)
         if item.path and not stat.S_ISREG(before.st_mode):
             raise ChangedSinceListing
-        if intent is None and stat.S_ISREG(before.st_mode) and not before.st_mode & stat.S_IROTH:
+        if intent is None and stat.S_ISREG(before.st_mode) and is_private_mode(before.st_mode):
             intent = LOCAL
         try:
             stored = self.target.client.upload(

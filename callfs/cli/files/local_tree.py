@@ -19,6 +19,7 @@ from callfs.cli.files.local_writes import LocalWrites
 from callfs.cli.files.trees import Item, Kind, Tree, join, parent
 from callfs.cli.interrupt import cleanup_on_signal
 from callfs.client.errors import is_local_error
+from callfs.client.local_modes import exposing_bits, is_private_mode
 from callfs.runtime.portable import WINDOWS, checked_path, local_os, local_path
 
 MAX_PATH_BYTES = 4095
@@ -29,7 +30,6 @@ RENAME_NAME = re.compile(r"\.[0-9a-f]{16}\.callfs-rename")
 
 _TRAVERSE = local_os.O_DIRECTORY | getattr(os, "O_PATH", os.O_RDONLY)
 _MAX_STEPWISE_DEPTH = 16
-_OTHERS_MAY_LIST = stat.S_IROTH | stat.S_IXOTH
 
 
 class LocalTree(Tree):
@@ -183,7 +183,7 @@ class LocalTree(Tree):
     def restrict(self, item: Item) -> bool:
         if not item.path and not item.is_directory and not stat.S_ISREG(local_os.lstat(self._root).st_mode):
             return True
-        exposing = _exposing_bits(item.kind)
+        exposing = exposing_bits(is_directory=item.kind is Kind.DIRECTORY)
         with self._open(item.path) as descriptor:
             mode = local_os.fstat(descriptor).st_mode
             if _is_shared(mode):
@@ -324,19 +324,14 @@ def _exists(name: str, directory: int | None) -> bool:
     return True
 
 
-def _exposing_bits(kind: Kind) -> int:
-    """Return the mode bits that other users need to read an entry."""
-    return _OTHERS_MAY_LIST if kind is Kind.DIRECTORY else stat.S_IROTH
-
-
 def _is_shared(mode: int) -> bool:
     """Return whether a mode is that of a directory for all users, such as ``/tmp``."""
     return bool(stat.S_ISDIR(mode) and mode & stat.S_ISVTX and mode & stat.S_IWOTH)
 
 
 def _item(path: str, kind: Kind, status: os.stat_result) -> Item:
-    mode, exposing = status.st_mode, _exposing_bits(kind)
+    mode, exposing = status.st_mode, exposing_bits(is_directory=kind is Kind.DIRECTORY)
     # The mode of a pipe or device says nothing about the data that passes through it.
-    private = mode & exposing != exposing and (kind is Kind.DIRECTORY or stat.S_ISREG(mode))
+    private = is_private_mode(mode) and (kind is Kind.DIRECTORY or stat.S_ISREG(mode))
     restrictable = bool(mode & exposing) and not _is_shared(mode)
     return Item(path, kind, status.st_size, status.st_mtime_ns // 1000, private, restrictable, status.st_ino)

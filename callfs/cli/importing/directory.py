@@ -17,12 +17,12 @@ from callfs.cli.files.local_tree import LocalTree
 from callfs.cli.files.trees import join
 from callfs.cli.importing.source import Content, Source, SourceEntry
 from callfs.client import ContentChanged
+from callfs.client.local_modes import is_private_mode
 from callfs.runtime.mounts import file_system_type
 
 _CHUNK_BYTES = 1024 * 1024
 _QUIET_SECONDS = 300
 """The minimum age of a file that is removed although its writers cannot be detected."""
-_OTHERS_MAY_LIST = stat.S_IROTH | stat.S_IXOTH
 _NETWORK_FILE_SYSTEMS = ("nfs", "cifs", "smb")
 """These refuse a lease unless the server has delegated the file, so a refusal says nothing about writers."""
 
@@ -154,9 +154,9 @@ class DirectorySource(Source):
         if (status.st_dev, status.st_ino) in self._protected:
             return SourceEntry(path, stat.S_ISDIR(mode), error=Skipped("skipped because it belongs to the node"))
         if stat.S_ISREG(mode):
-            return SourceEntry(path, False, status.st_size, mtime, None if mode & stat.S_IROTH else 0o600)
+            return SourceEntry(path, False, status.st_size, mtime, 0o600 if is_private_mode(mode) else None)
         if stat.S_ISDIR(mode):
-            return SourceEntry(path, True, 0, mtime, None if mode & _OTHERS_MAY_LIST == _OTHERS_MAY_LIST else 0o700)
+            return SourceEntry(path, True, 0, mtime, 0o700 if is_private_mode(mode) else None)
         kind = "a symlink" if stat.S_ISLNK(mode) else "a pipe, socket or device"
         return SourceEntry(path, error=Skipped(f"skipped because it is {kind}"))
 

@@ -20,6 +20,7 @@ from callfs.cli.files.local_tree import LocalTree
 from callfs.cli.files.trees import join
 from callfs.cli.two_way import halts
 from callfs.cli.two_way.planning.values import DIRECTORY, UNMEASURED, LocalEntry
+from callfs.client.local_modes import is_private_mode
 from callfs.runtime.mounts import read_mounts
 
 STATE = ".callfs-sync"
@@ -152,7 +153,7 @@ class Disk:
         return LocalEntry(
             DIRECTORY if stat.S_ISDIR(mode) else UNMEASURED,
             status.st_ino % _MAX_INTEGER,
-            self.uses_modes and not mode & stat.S_IROTH,
+            self.uses_modes and is_private_mode(mode),
             status.st_size,
             status.st_mtime_ns % _MAX_INTEGER,
             status.st_ctime_ns,

@@ -134,7 +134,7 @@ def test_new_entries_get_their_readers_as_with_put(admin, laptop, remote, rule):
         admin.set_sharing(remote.root, EXPLICIT)
     laptop.create("file", "d/file")
     (laptop / "file").chmod(0o600)
-    (laptop / "d").chmod(0o700)
+    (laptop / "d").chmod(0o744)  # others can list it, but cannot open anything in it
     before, options = laptop.tree(), [rule] * rule.startswith("--")
     if rule != "modes":
         assert laptop.agree(*options) == before
