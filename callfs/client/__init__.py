@@ -49,6 +49,7 @@ The package imports no server code. Apart from the fsspec adapter, it depends on
 ``connections.py``       The pool of keep-alive HTTP connections
 ``wire.py``              Serializes requests and parses responses
 ``retries.py``           The retry policy
+``local_modes.py``        Which local modes make an entry private
 ``fsspec_adapter.py``    The fsspec file system for ``callfs://`` URLs
 ``fsspec_files.py``      The files that the fsspec file system opens
 ``daemon.py``            The client for a node's internal API, used by the node commands

@@ -547,7 +547,7 @@ def test_universal_pathlib(fs, files, home, top):
     directory.mkdir(exist_ok=True)
     with pytest.raises(FileExistsError):
         directory.mkdir()
-    (root / "secret").mkdir(mode=0o700)
+    (root / "secret").mkdir(mode=0o744)
     assert [files.stat(f"{home}/{name}").is_private for name in ("a/b", "secret")] == [False, True]
 
     file.touch()

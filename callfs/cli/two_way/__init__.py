@@ -33,6 +33,7 @@ starts, so a round can be killed at any point, and a race only causes another ro
 ``halts.py``       The conditions that need the user's decision
 ``state.py``       The tables in ``.callfs-sync/state.db``
 ``disk.py``        The system calls on the local directory
+``identity.py``    Tells a local entry from a later one with the same inode
 ``trash.py``       Keeps the local files that the sync has replaced or deleted
 ``server.py``      The requests
 =================  ======================================================================

@@ -9,6 +9,7 @@ from callfs.cli.files.transfer_pool import MIN_LARGE_BYTES
 from callfs.cli.output import size_text
 from callfs.cli.two_way.disk import INCOMING, STAGED, Disk
 from callfs.cli.two_way.journal import staging_name
+from callfs.cli.two_way.planning.litter import is_litter
 from callfs.cli.two_way.planning.values import DIRECTORY, UNMEASURED, Action, LocalEntry, Operation
 from callfs.cli.two_way.server import Server
 from callfs.client import ContentChanged, Moved
@@ -109,7 +110,13 @@ class Actions:
 
     def _check_unchanged(self, path: str, scanned: LocalEntry) -> None:
         found = self._disk.status(path)
-        if found is None or (found.inode, found.size, found.mtime) != (scanned.inode, scanned.size, scanned.mtime):
+        if found is None:
+            raise ContentChanged(KEEPS_CHANGING)
+        if found.digest == DIRECTORY:
+            found = found._replace(size=0, mtime=0)
+        elif is_litter(path):  # no scan records it
+            return
+        if (found.inode, found.size, found.mtime) != (scanned.inode, scanned.size, scanned.mtime):
             raise ContentChanged(KEEPS_CHANGING)
 
     def _check_replaceable(self, path: str, scanned: LocalEntry) -> None:

@@ -20,10 +20,12 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from itertools import islice
+from typing import Any
 
 from callfs.cli.files.trees import lineage, parent
 from callfs.cli.two_way import questions
 from callfs.cli.two_way.halts import Resolution
+from callfs.cli.two_way.planning.renames import moved_path
 from callfs.cli.two_way.planning.values import (
     DIRECTORY,
     NO_REMOTE,
@@ -35,7 +37,7 @@ from callfs.cli.two_way.planning.values import (
 )
 from callfs.cli.two_way.questions import Excess, Question
 from callfs.cli.two_way.server import Server
-from callfs.cli.two_way.state import Sent, State
+from callfs.cli.two_way.state import Sent, State, Table
 from callfs.cli.two_way.trash import Trash
 from callfs.cli.two_way.undo import Undo, find_undo, kept_history
 from callfs.client.parallel import run_all
@@ -92,7 +94,7 @@ class Brake:
         self._is_answered = True
         self._is_approved = resolution is not Resolution.MERGE
         self._rejected = None if resolution is Resolution.APPLY else state.settings.get("asked")
-        for path in self._counted("remote") - state.sent.keys():  # 0.6.0 has only counted
+        for path in () if state.sent else self._counted("remote"):  # 0.6.0 has only counted
             state.sent.put(path, Sent(state.remote.get(path, NO_REMOTE).digest, self._seconds()))
         state.destroyed.replace({})
         state.settings.put("received_at", None)
@@ -237,20 +239,13 @@ class Brake:
             elif not operation.action.is_remote:
                 state.settings.put("received_at", now)
         if operation.source:
-            self._follow_move(operation)
+            for table in (state.created, state.sent):
+                _follow_move(table, operation)
         elif operation.action in (Action.UPLOAD, Action.MKDIR_REMOTE):
             if not operation.old and "established" in state.settings:
                 state.created.put(path, now)
         else:
             state.created.put(path, None)
-
-    def _follow_move(self, operation: Operation) -> None:
-        created, source = self._state.created, operation.source
-        below = [path for path in created if path.startswith(f"{source}/")] if operation.new == DIRECTORY else []
-        for path in (source, *below):
-            at = created.get(path)
-            created.put(path, None)
-            created.put(operation.path + path[len(source) :], at)
 
     def _undo(self) -> Undo:
         state = self._state
@@ -258,7 +253,7 @@ class Brake:
             path for path, sent in state.sent.items() if state.remote.get(path, NO_REMOTE).digest == sent.digest
         ]
         # 0.6.0 has only counted.
-        paths += self._counted("remote") - state.sent.keys()
+        paths += () if state.sent else self._counted("remote")
         # Only durations come from the local clock. Whole hours keep the cached answer valid.
         age = _DAY + max(self._seconds() - state.settings.get("asked", self._rejected or self._seconds()), 0)
         start = (state.settings.get("server_time", 0) - age) // 3600 * 3600
@@ -294,3 +289,12 @@ def _without(operations: list[Operation], waiting: Collection[Operation]) -> lis
     return [
         each for each in operations if each not in removed and not (each.old == DIRECTORY and each.path in kept)
     ]
+
+
+def _follow_move(table: Table[Any], move: Operation) -> None:
+    source = move.source
+    below = [path for path in table if path.startswith(f"{source}/")] if move.new == DIRECTORY else []
+    for path in (source, *below):
+        row = table.get(path)
+        table.put(path, None)
+        table.put(moved_path(path, source, move.path), row)

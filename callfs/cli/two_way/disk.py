@@ -19,7 +19,8 @@ from callfs.cli.files.failures import Skipped, UsageFailure
 from callfs.cli.files.local_tree import LocalTree
 from callfs.cli.files.trees import join
 from callfs.cli.two_way import halts
-from callfs.cli.two_way.planning.values import DIRECTORY, UNMEASURED, LocalEntry
+from callfs.cli.two_way.identity import read_identity
+from callfs.cli.two_way.planning.values import DIRECTORY, UNMEASURED, LocalEntry, weak_identity
 from callfs.client.local_modes import is_private_mode
 from callfs.runtime.mounts import read_mounts
 
@@ -158,6 +159,14 @@ class Disk:
             status.st_mtime_ns % _MAX_INTEGER,
             status.st_ctime_ns,
         )
+
+    def identify(self, path: str, entry: LocalEntry) -> int:
+        """Return :attr:`LocalEntry.identity` for an entry that was just found at a path."""
+        identity = 0
+        with suppress(OSError), self._open(path) as descriptor:
+            if os.fstat(descriptor).st_ino % _MAX_INTEGER == entry.inode:
+                identity = read_identity(descriptor, self.stable_before())
+        return identity or (0 if entry.digest == DIRECTORY else weak_identity(entry))
 
     def stable_before(self) -> tuple[int, int]:
         """Return the latest ctime that any change from now on would alter, with a fine and with a coarse clock."""

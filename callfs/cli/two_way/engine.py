@@ -5,11 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
-from itertools import chain
 
 from callfs.cli.files.excludes import Excludes
 from callfs.cli.files.failures import Skipped
-from callfs.cli.files.local_tree import fold
 from callfs.cli.files.trees import lineage, parent
 from callfs.cli.two_way import halts
 from callfs.cli.two_way.actions import KEEPS_CHANGING
@@ -17,7 +15,7 @@ from callfs.cli.two_way.background import MIN_BYTES, Background
 from callfs.cli.two_way.brake import Brake
 from callfs.cli.two_way.deletions import needs_second_look, remember_refused, without_overtaking, without_waiting
 from callfs.cli.two_way.disk import Disk
-from callfs.cli.two_way.exclusions import is_excluded
+from callfs.cli.two_way.exclusions import is_excluded, stays_excluded
 from callfs.cli.two_way.executor import Executor, Observer
 from callfs.cli.two_way.halts import Resolution
 from callfs.cli.two_way.journal import Journal
@@ -56,6 +54,7 @@ _PROBLEMS: dict[Problem, Callable[[], Exception]] = {
         "not uploaded, because that path is private on the server; share it there, or move this away",
     ),
     Problem.NO_PARENT: partial(NotADirectoryError, "not synced, because its directory is not"),
+    Problem.COLLISION: partial(Skipped, _COLLISION),
 }
 
 
@@ -248,6 +247,7 @@ class Pass:
             state.base.put(path, entry)
             if entry is not None and entry.digest:
                 context.disk.note(path)
+        state.renames.replace(found.renames)
         state.commit()
         self._add_problems(found)
         return found
@@ -270,8 +270,6 @@ class Pass:
             state.unsent.replace(dict.fromkeys(_only_local(state), True))
         excluded = Subtrees((*scanned.excluded, *_excluded_on_server(state, context.excludes)))
         self._unsynced = scanned.errors | self._listing.errors
-        if context.disk.ignores_case:
-            self._unsynced |= dict.fromkeys(_collisions(state, excluded), Skipped(_COLLISION))
 
         withheld = find_withheld(state, context.server, excluded, context.jobs)
         self._journal.settle_remote(withheld, self._running)
@@ -287,6 +285,9 @@ class Pass:
             held=Subtrees(path for path, digest in state.held.items() if self._released.get(path) != digest),
             unmovable=self._executor.unmovable,
             is_complete=is_complete,
+            renames=state.renames,
+            stays_excluded=partial(stays_excluded, context.excludes),
+            ignores_case=context.disk.ignores_case,
         )
 
     def _resolve(self, resolution: Resolution | None) -> None:
@@ -298,6 +299,7 @@ class Pass:
             self._listing.reset()
             state.pending.replace({})
             state.born_private.replace({})
+            state.renames.replace({})
             for path in state.base.keys() - edited:
                 state.void(path)
         if resolution is Resolution.SERVER:  # a local entry that equals the base gives way to the server
@@ -337,11 +339,3 @@ def _excluded_on_server(state: State, excludes: Excludes) -> Iterator[str]:
         is_checked = local is not None and (local.digest == DIRECTORY) == is_directory
         if not is_checked and is_excluded(excludes, path, is_directory):
             yield path
-
-
-def _collisions(state: State, excluded: Subtrees) -> Iterator[str]:
-    """Yield the paths that would be the same local entry as another path."""
-    spellings: dict[str, str] = {}
-    for path in chain(state.local, state.remote):
-        if not excluded.covers(path) and (other := spellings.setdefault(fold(path), path)) != path:
-            yield from (path, other)

@@ -9,28 +9,36 @@ outcome is unclear, the agreement on the path is voided, which at worst causes a
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Container, Iterable, Mapping
+from typing import TypeVar
 
 from callfs.cli.files.failures import Skipped
 from callfs.cli.two_way.disk import STAGED, Disk
+from callfs.cli.two_way.planning.copies import identities, is_edit
+from callfs.cli.two_way.planning.litter import is_litter
+from callfs.cli.two_way.planning.renames import after_move, leading_into, moved_path, renamed_here_too
 from callfs.cli.two_way.planning.values import (
     ABSENT,
     DIRECTORY,
     NO_BASE,
+    NO_LOCAL,
     NO_REMOTE,
     UNMEASURED,
     Action,
     BaseEntry,
+    LocalEntry,
     Operation,
     Subtrees,
     conflict_names,
     is_content,
     is_file,
 )
-from callfs.cli.two_way.state import State
+from callfs.cli.two_way.state import State, Table
 from callfs.cli.two_way.trash import Trash, move_with_parents
 from callfs.client import Change
 from callfs.client.readers import LOCAL, PRIVATE
+
+V = TypeVar("V")
 
 _UNRECORDED = (
     Action.MEASURE,
@@ -53,7 +61,7 @@ def needs_record(operation: Operation) -> bool:
 
 class Journal:
     """
-    The maintainer of :attr:`State.pending`.
+    The maintainer of :attr:`State.pending` and :attr:`State.renames`.
 
     :param on_conflict: called with a path and the name of its new conflict copy.
     """
@@ -65,7 +73,9 @@ class Journal:
         self._on_conflict = on_conflict
 
     def observe(self, change: Change, path: str, source: str | None) -> None:
-        """Recognize a pending operation in the feed."""
+        """Recognize a pending operation or a renamed directory in the feed."""
+        if change.is_directory:
+            self._track_renames(change.kind, path, source)
         operation = self._state.pending.get(path)
         if operation is None or change.kind not in ("created", "modified", "moved"):
             return
@@ -79,37 +89,74 @@ class Journal:
         if is_done:
             self._state.pending.put(path, operation._replace(is_done=True))
 
+    def _track_renames(self, kind: str, path: str, source: str | None) -> None:
+        renames = self._state.renames
+        if kind == "moved" and path and source:
+            for old, new in after_move(renames, source, path).items():
+                renames.put(old, new)
+        elif kind == "deleted" or (kind == "rescan" and not path):  # after a gap, the name may be another's
+            for old in leading_into(renames, path):
+                renames.put(old, None)
+
     def settle_remote(self, withheld: Subtrees, running: Container[str]) -> None:
         """Settle the operations on the server, after a refresh. Those that are still running at some paths stay."""
         state, stale = self._state, Subtrees(self._state.stale)
-        removed, moved_directories = set(), {}
+        removed: set[bytes] = set()
+        overwritten: list[BaseEntry] = []
+        moved_directories = {}
         for operation in [each for each in state.pending.values() if each.action.is_remote]:
             if operation.path in running or any(map(stale.covers, operation.paths)):
                 continue
             state.pending.put(operation.path, None)
-            if operation.new == DIRECTORY:
+            if operation.moves_base:
                 moved_directories[operation.source] = operation
                 continue
-            removed.add(operation.old)
+            base = state.base.get(operation.path, NO_BASE)
+            if operation.action is Action.UPLOAD and base.digest == operation.old:
+                overwritten.append(base)
+            else:
+                removed.add(operation.old)
             self._settle_remote_entry(operation, withheld)
         for path in [each for each in state.born_private if not (withheld.covers(each) or stale.covers(each))]:
             _, local, remote = state.trees.digests(path)
             if path not in state.base and is_file(local) and remote == state.born_private[path]:
-                self._agree(path, remote, state.remote[path].is_private)
+                self._agree(path, remote, state.remote[path].is_private, state.local[path].identity)
             state.born_private.put(path, None)
         if moved_directories:
             self._settle_directory_moves(moved_directories)
+        # If both sides have renamed a directory, the server's name wins. Outer directories take inner ones along.
+        while moves := renamed_here_too(state.trees, state.renames):
+            source = min(moves)
+            self._move_base({source: moves[source]})
+        self._keep_server_copies(removed, overwritten, stale)
+
+    def _keep_server_copies(self, removed: set[bytes], overwritten: list[BaseEntry], stale: Subtrees) -> None:
+        """Protect the local copies of the content that the sync has deleted or overwritten on the server."""
+        state = self._state
+        digests = removed | {each.digest for each in overwritten}
+        # A file on which the trees agree is still on the server, unless the server's tree is stale.
+        paths = self._with_content(digests, state.base if stale else state.trees.differences())
+        if not paths:
+            return
+        moved = identities(state.local.values())
+        removed = removed | {each.digest for each in overwritten if not is_edit(each, UNMEASURED, moved)}
         self._keep_last_copies(
-            removed, (each.digest for path, each in state.remote.items() if not stale.covers(path))
+            [path for path in paths if state.base[path].digest in removed],
+            (each.digest for path, each in state.remote.items() if not stale.covers(path)),
         )
 
     def settle_scan(self) -> None:
         """Check, after a scan, what the local operations before it have left."""
         state = self._state
-        self._keep_last_copies(
-            set(map(bytes.fromhex, state.displaced)), (each.digest for each in state.local.values())
-        )
+        moved = set(map(int, state.displaced_files))
+        paths = [
+            path
+            for path in self._with_content(set(map(bytes.fromhex, state.displaced)), state.trees.differences())
+            if not (moved and is_edit(state.base[path], state.local.get(path, NO_LOCAL).digest, moved))
+        ]
+        self._keep_last_copies(paths, (each.digest for each in state.local.values()))
         state.displaced.replace({})
+        state.displaced_files.replace({})
 
     def _settle_remote_entry(self, operation: Operation, withheld: Subtrees) -> None:
         state, entry = self._state, self._state.remote.get(operation.path, NO_REMOTE)
@@ -124,7 +171,8 @@ class Journal:
             # With a base entry, the user's new file would be removed as one that has become private.
             state.born_private.put(operation.path, operation.new)
             return
-        self._agree(operation.path, operation.new, entry.is_private or operation.readers == PRIVATE)
+        is_private = entry.is_private or operation.readers == PRIVATE
+        self._agree(operation.path, operation.new, is_private, operation.identity)
 
     def _settle_directory_moves(self, moves: dict[str, Operation]) -> None:
         state, sources = self._state, Subtrees(moves)
@@ -136,24 +184,42 @@ class Journal:
             if moves[source].is_done or entry.digest == state.remote.get(target, NO_REMOTE).digest != ABSENT:
                 state.base.put(target, entry)
                 self._disk.note(target)
+        for source, operation in moves.items():
+            if operation.is_done:
+                _move_keys(state.renames, {source: operation.path})
 
-    def _keep_last_copies(self, removed: set[bytes], remaining: Iterable[bytes]) -> None:
+    def _move_base(self, moves: Mapping[str, str]) -> None:
+        """Move base entries and their descendants. The agreement on anything else at the new paths ends."""
+        state, sources, targets = self._state, Subtrees(moves), Subtrees(moves.values())
+        for path in [path for path in state.base if targets.covers(path) and not sources.covers(path)]:
+            state.void(path)
+            state.renames.put(path, None)
+        _move_keys(state.base, moves)
+        _move_keys(state.renames, moves)
+        for target in targets:
+            self._disk.note(target)
+
+    def _with_content(self, digests: set[bytes], paths: Iterable[str]) -> list[str]:
+        """Return the paths at which the base has any of some content."""
+        digests = set(filter(is_content, digests))
+        return [path for path in paths if self._state.base.get(path, NO_BASE).digest in digests] if digests else []
+
+    def _keep_last_copies(self, paths: list[str], remaining: Iterable[bytes]) -> None:
         """
         Treat the other side's files as new if the sync has removed one side's last copy of their content.
 
         The removal may have relied on another copy, which a user or another device has just replaced or removed.
 
+        :param paths: the paths at which the base has the removed content.
         :param remaining: the digests that this side still has.
         """
-        if removed := set(filter(is_content, removed)):
-            removed.difference_update(remaining)
-        for path in (
-            [path for path, entry in self._state.base.items() if entry.digest in removed] if removed else ()
-        ):
-            self._state.void(path)
+        kept = set(remaining) if paths else set()
+        for path in paths:
+            if self._state.base[path].digest not in kept:
+                self._state.void(path)
 
-    def _agree(self, path: str, digest: bytes, is_private: bool) -> None:
-        self._state.base.put(path, BaseEntry(digest, is_private))
+    def _agree(self, path: str, digest: bytes, is_private: bool, identity: int) -> None:
+        self._state.base.put(path, BaseEntry(digest, is_private, identity=identity))
         self._disk.note(path)
 
     def settle_local(self, paths: Iterable[str], label: str, now: float) -> None:
@@ -162,9 +228,14 @@ class Journal:
 
         :param label: the machine and time that conflict names contain.
         """
-        state = self._state
+        state, moves = self._state, {}
         for operation in map(state.pending.get, paths):
             if operation is None or operation.action.is_remote:
+                continue
+            if operation.moves_base:
+                if operation.is_done or self._has_arrived(operation):
+                    moves[operation.source] = operation.path
+                state.pending.put(operation.path, None)
                 continue
             self._settle_local_entry(operation)
             if is_file(operation.old):
@@ -175,13 +246,23 @@ class Journal:
             if operation.is_done and vacated and self._digest(vacated) == ABSENT:
                 state.base.put(vacated, None)
             state.pending.put(operation.path, None)
+        if moves:
+            self._move_base(moves)
+            _move_keys(state.held, moves)
         state.commit()
+
+    def _has_arrived(self, operation: Operation) -> bool:
+        """Return whether an interrupted move has happened."""
+        found = self._entry(operation.path)
+        if operation.identity:
+            return operation.identity in identities([found])
+        return bool(found.digest) and not self._entry(operation.source).digest
 
     def _settle_local_entry(self, operation: Operation) -> None:
         state, path = self._state, operation.path
         found = operation.new if operation.is_done else self._digest(path)
         if found == operation.new and is_file(found) and found != UNMEASURED:
-            self._agree(path, found, operation.readers == PRIVATE)
+            self._agree(path, found, operation.readers == PRIVATE, self._entry(path).identity)
         elif path not in state.base and operation.new:  # it may have arrived, and the user may have changed it
             state.base.put(path, BaseEntry(ABSENT, operation.readers == PRIVATE))
         elif found != operation.old:
@@ -194,7 +275,10 @@ class Journal:
         staged = f"{STAGED}/{staging_name(path)}"
         if (digest := self._digest(staged)) == ABSENT:
             return
-        if digest == operation.new or (digest == operation.old and not disk.is_being_written(staged)):
+        is_expected = digest == operation.old or (is_litter(path) and is_file(digest))
+        if digest == operation.new or (is_expected and not disk.is_being_written(staged)):
+            for identity in identities([self._entry(staged)]):
+                state.displaced_files.put(str(identity), True)
             self._trash.add(staged, path, now)
             return
         # The user has changed the file since it was checked.
@@ -217,6 +301,14 @@ class Journal:
         if target != path:
             self._on_conflict(path, target)
 
+    def _entry(self, path: str) -> LocalEntry:
+        """Return a local entry with its identity, but without its digest."""
+        try:
+            entry = self._disk.status(path)
+        except (OSError, Skipped):
+            return NO_LOCAL
+        return NO_LOCAL if entry is None else entry._replace(identity=self._disk.identify(path, entry))
+
     def _digest(self, path: str) -> bytes:
         try:
             entry = self._disk.status(path)
@@ -225,6 +317,16 @@ class Journal:
             return DIRECTORY if entry.digest == DIRECTORY else self._disk.digest(path)
         except (OSError, Skipped):
             return UNMEASURED
+
+
+def _move_keys(table: Table[V], moves: Mapping[str, str]) -> None:
+    """Move the rows at and below some paths."""
+    sources = Subtrees(moves)
+    rows = [(path, value, source) for path, value in table.items() if (source := sources.root_of(path))]
+    for path, _, _ in rows:
+        table.put(path, None)
+    for path, value, source in rows:
+        table.put(moved_path(path, source, moves[source]), value)
 
 
 def _has_happened(operation: Operation, listed: bytes) -> bool:

@@ -179,7 +179,8 @@ class _Walk:
             elif isinstance(found, Exception):
                 self._fail(path, found)
             elif is_directory:
-                self._record(path, LocalEntry(DIRECTORY, found.inode, found.is_private))
+                identity = self._disk.identify(path, found)
+                self._record(path, LocalEntry(DIRECTORY, found.inode, found.is_private, identity=identity))
                 subdirectories.append(path)
             else:
                 self._read_file(path, found)
@@ -187,12 +188,13 @@ class _Walk:
 
     def _read_file(self, path: str, found: LocalEntry) -> None:
         known = self._entries.get(path)
-        if known is not None and known[1:] == found[1:]:
+        if known is not None and known[1:6] == found[1:6] and known.identity:
             self._seen.add(path)
             return
+        found = found._replace(identity=self._disk.identify(path, found))
         known = self._by_inode.get(found.inode)  # a renamed directory changes no time of its files
         try:
-            digest = known.digest if known is not None and known[1:] == found[1:] else self._disk.digest(path)
+            digest = known.digest if known is not None and known[1:6] == found[1:6] else self._disk.digest(path)
         except OSError as error:
             self._fail(path, error)
             return

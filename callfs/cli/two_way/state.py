@@ -22,6 +22,8 @@ from callfs.cli.two_way.planning.values import (
     Operation,
     RemoteEntry,
     Trees,
+    is_file,
+    weak_identity,
 )
 
 V = TypeVar("V")
@@ -63,6 +65,11 @@ _ROW_TYPES: dict[str, Any] = {
     "trashed": Trashed,
 }
 """The tables with several columns. Their field names are stored."""
+_ADDED_COLUMN = "identity"
+"""
+The column that version 0.6.0 lacks. That version can still use the database, because it replaces whole rows: it
+clears the column wherever it would make the value wrong.
+"""
 
 
 class Table(dict[str, V]):
@@ -140,7 +147,9 @@ class State:
     :ivar born_private: the digests of new files that were withheld from their upload on. They enter the base once
         they are shared.
     :ivar pending: the operations whose outcome is not in the base yet.
+    :ivar renames: see :mod:`callfs.cli.two_way.planning.renames`.
     :ivar displaced: the hexadecimal digests of the local files that the sync has removed since the last scan.
+    :ivar displaced_files: their identities, in decimal.
     :ivar refused: the local entries that could not be uploaded even before the current deletions were made.
     :ivar destroyed: when a file was last deleted or overwritten, by side and path.
     :ivar sent: the latest deletions and overwrites on the server, also those that the brake does not count.
@@ -166,6 +175,8 @@ class State:
         self.born_private: Table[bytes] = self._load("born_private")
         self.pending: Table[Operation] = self._load("pending")
         self.displaced: Table[bool] = self._load("displaced")
+        self.displaced_files: Table[bool] = self._load("displaced_files")
+        self.renames: Table[str] = self._load("renames")
         self.refused: Table[bool] = self._load("refused")
         self.destroyed: Table[float] = self._load("destroyed")
         self.sent: Table[Sent] = self._load("sent")
@@ -174,6 +185,15 @@ class State:
         self.unsent: Table[bool] = self._load("unsent")
         self.trashed: Table[Trashed] = self._load("trashed")
         self.trees: Trees = _TrackedTrees(self.base, self.local, self.remote)
+        self._identify_old_files()
+
+    def _identify_old_files(self) -> None:
+        """Identify the files that version 0.6.0 has scanned, so that a rename since then needs no transfer."""
+        for path, file in self.local.items():
+            if file.identity or not is_file(file.digest):
+                continue
+            if (entry := self.base.get(path)) and entry.digest == file.digest and not entry.identity:
+                self.base.put(path, entry._replace(identity=weak_identity(file)))
 
     def _load(self, name: str) -> Table[Any]:
         table = self._tables[name] = Table(self._store.load(name))
@@ -216,14 +236,21 @@ class Database:
             else:
                 self._connection.executescript("PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL")
             self._existing = {name for (name,) in self._connection.execute("SELECT name FROM sqlite_master")}
+            self._outdated = {
+                table
+                for table in self._existing & _ROW_TYPES.keys()
+                if _ADDED_COLUMN in _ROW_TYPES[table]._fields
+                and all(row[1] != _ADDED_COLUMN for row in self._connection.execute(f"PRAGMA table_info({table})"))
+            }
 
     def load(self, table: str) -> Iterator[tuple[str, Any]]:
         """See :meth:`Store.load`."""
         if table not in self._existing:
             return
         row_type = _ROW_TYPES.get(table)
+        columns = _columns(table).replace(f'"{_ADDED_COLUMN}"', self._added_value(table))
         with self._errors():
-            for key, first, *others in self._connection.execute(f"SELECT key, {_columns(table)} FROM {table}"):
+            for key, first, *others in self._connection.execute(f"SELECT key, {columns} FROM {table}"):
                 if row_type is Operation:
                     first = Action(first)
                 elif row_type is not None:  # the three trees share their paths and digests, which saves memory
@@ -231,6 +258,9 @@ class Database:
                 yield sys.intern(key), first if row_type is None else row_type(first, *others)
         if table == "remote":
             self._digests = {}
+
+    def _added_value(self, table: str) -> str:
+        return "0" if table in self._outdated else f"ifnull({_ADDED_COLUMN}, 0)"
 
     def save(self, tables: Mapping[str, Table[Any]]) -> None:
         """See :meth:`Store.save`."""
@@ -244,6 +274,8 @@ class Database:
                 if name not in self._existing:
                     connection.execute(f"PRAGMA user_version = {_VERSION}")
                     connection.execute(f"CREATE TABLE {name} (key TEXT PRIMARY KEY, {columns}) WITHOUT ROWID")
+                elif name in self._outdated:
+                    connection.execute(f"ALTER TABLE {name} ADD COLUMN {_ADDED_COLUMN}")
                 keys = sorted(table.changed)
                 connection.executemany(
                     f"DELETE FROM {name} WHERE key = ?", ((key,) for key in keys if key not in table)
@@ -257,6 +289,7 @@ class Database:
                     ),
                 )
         self._existing.update(tables)
+        self._outdated.difference_update(tables)
 
     def close(self) -> None:
         """Close the file."""

@@ -17,6 +17,7 @@ from itertools import count
 from callfs.cli.files.failures import Skipped
 from callfs.cli.files.trees import lineage, parent
 from callfs.cli.two_way.disk import STATE, Disk
+from callfs.cli.two_way.planning.litter import is_litter
 from callfs.cli.two_way.state import State, Trashed
 
 TRASH = f"{STATE}/trash"
@@ -51,11 +52,11 @@ class Trash:
         self._unthinned: set[str] = set()
         self._on_freed = on_freed
 
-    def add(self, source: str, path: str, now: float, *, is_uploaded: bool = True) -> None:
+    def add(self, source: str, path: str, now: float) -> None:
         """Keep a displaced file that was at a path."""
         state, entry = self._state, self._disk.status(source)
         location = move_to_trash(self._disk, source, path, now)
-        is_uploaded = is_uploaded and path not in state.unsent
+        is_uploaded = not (path in state.unsent or is_litter(path))
         is_pinned = path in state.received and not state.received[path]
         state.unsent.put(path, None)
         if is_pinned:

@@ -110,15 +110,6 @@ def test_names_that_differ_only_in_case(laptop, remote, only_error, monkeypatch)
     laptop.agree()
 
 
-def test_a_rename_that_changes_only_the_case(laptop, remote, monkeypatch):
-    monkeypatch.setattr(Disk, "ignores_case", property(lambda _: True, lambda *_: None), raising=False)
-    laptop.create("readme")
-    laptop.agree()
-    (laptop / "readme").rename(laptop / "README")
-    assert laptop.sync(status=1).stderr.count("differs from another only in case") == 2
-    assert (laptop.tree(), remote.tree()) == ({"README": "readme"}, {"readme": "readme"})
-
-
 def test_the_server_cannot_write_to_the_state(laptop, remote):
     remote.create(".callfs-sync/state.db", ".CALLFS-SYNC/file", "d/.callfs-sync/state.db", "d/file")
     for _ in range(2):

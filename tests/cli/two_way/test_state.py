@@ -12,7 +12,9 @@ from callfs.cli.two_way.directory import SyncDirectory
 from callfs.cli.two_way.disk import Disk
 from callfs.cli.two_way.planning.values import Action
 from callfs.cli.two_way.state import Database, State
+from tests.cli.two_way.laptops import IDLE
 from tests.support.disk_calls import DiskCall, DiskCalls
+from tests.support.releases import extract_release
 
 DAY = 24 * 3600
 
@@ -154,6 +156,20 @@ def test_the_first_format_stays_readable(tmp_path):
     assert [getattr(state, name) for name in PLAIN_TABLES] == [{"a": 1}] * len(PLAIN_TABLES)
     for kind in ("mkdir", "move", "conflict", "delete"):
         assert {f"{kind}-local", f"{kind}-remote", "upload", "download", "compare"} <= set(Action)
+
+
+@pytest.mark.slow
+def test_version_0_6_0_and_this_one_can_take_turns(laptop, remote, tmp_path):
+    released = ["env", "-C", str(extract_release(tmp_path, "0.6.0"))]  # "python -m" prefers that directory
+    laptop.create("d/file", "d/.DS_Store", "renamed")
+    laptop.wrapper = released
+    assert "d/.DS_Store" in laptop.agree()
+    for wrapper, source, target in (([], "renamed", "first"), (released, "d", "e"), ([], "first", "second")):
+        (laptop / source).rename(laptop / target)
+        laptop.wrapper = wrapper
+        done = laptop.sync()
+        assert (done.stdout, done.stderr) == (f"{IDLE[:-2]}, 1 moved.\n", "")
+    assert laptop.agree().keys() == {"e", "e/file", "e/.DS_Store", "second"}
 
 
 def test_a_failed_flush_does_not_fail_the_later_ones(laptop, monkeypatch):

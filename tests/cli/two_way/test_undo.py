@@ -46,6 +46,25 @@ def test_a_gradual_ruin_is_undone_by_the_advice(kept, remote, connect, new_lapto
     assert laptop.agree() == before
 
 
+def test_a_ruin_with_new_names_is_undone(kept, laptop):
+    laptop.create(*(names := numbered(16, "d/")))
+    before = laptop.agree()
+    for name in names[:10]:
+        (laptop / name).write_text(f"{name} encrypted")
+    laptop.agree()
+    for name in names[:10]:
+        (laptop / name).rename(laptop / f"{name}.locked")
+    laptop.agree()
+    for name in names[10:]:
+        (laptop / name).write_text("garbage")
+    message = laptop.refusal()
+    assert "10 more were already sent" in message
+    assert "no rollback" not in message
+    roll_back(laptop, message)
+    laptop.follow(message, "server")
+    assert laptop.agree() == before
+
+
 def test_files_from_after_an_ordinary_edit_get_their_own_rollback(kept, laptop):
     laptop.create(*(old := numbered(8, "old/")))
     before = laptop.agree()

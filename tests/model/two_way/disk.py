@@ -7,9 +7,9 @@ import os
 from itertools import count
 from typing import NamedTuple
 
-from callfs.cli.files.trees import parent
+from callfs.cli.files.trees import join, parent
 from callfs.cli.two_way.disk import INCOMING, STAGED, STATE
-from callfs.cli.two_way.planning.values import DIRECTORY, UNMEASURED, LocalEntry
+from callfs.cli.two_way.planning.values import DIRECTORY, UNMEASURED, LocalEntry, weak_identity
 from tests.model.two_way.server import is_within, sha256
 
 
@@ -18,6 +18,7 @@ class File(NamedTuple):
     An entry. The content of a directory is ``None``.
 
     :ivar origin: the ID of the server's file that it is a copy or a later version of.
+    :ivar birth: a number that no other entry of the disk has had.
     """
 
     inode: int
@@ -27,6 +28,7 @@ class File(NamedTuple):
     is_private: bool = False
     origin: int | None = None
     is_readable: bool = True
+    birth: int = 0
 
 
 def _fail(number):
@@ -38,12 +40,14 @@ class MemoryDisk:
     The methods of ``Disk``, and those with which a user changes it.
 
     :param step: called before each system call and after each change, with the path.
+    :ivar has_births: whether the file system tells an entry from an earlier one with its inode.
     """
 
     root = "/laptop"
     uses_modes = True
     ignores_case = False
     mount_points = frozenset()
+    has_births = True
 
     def __init__(self, step):
         self._step = step
@@ -73,6 +77,13 @@ class MemoryDisk:
                 if (each.inode, each.content, parent(name)) == (file.inode, file.content, parent(path)):
                     files[name] = each._replace(origin=origin)
 
+    def spelled(self, path):
+        """Return the path under which the disk has, or would create, an entry."""
+        if not self.ignores_case or not path or path.startswith(STATE) or path in self.files:
+            return path
+        found = next((each for each in self.files if each.lower() == path.lower()), None)
+        return found or join(self.spelled(parent(path)), path.rpartition("/")[2])
+
     def _table(self, path):
         return self.state_files if path.startswith(STATE) else self.files
 
@@ -95,7 +106,7 @@ class MemoryDisk:
         now = next(self._clock)
         inode = next(each for each in count(1) if each not in used)
         self.has_had.add(content is None or sha256(content))
-        self._table(path)[path] = File(inode, content, now, now, is_private, origin)
+        self._table(path)[path] = File(inode, content, now, now, is_private, origin, birth=now)
         self._touch(parent(path))
 
     def edit(self, path, content, keeps_mtime=False):
@@ -128,7 +139,7 @@ class MemoryDisk:
 
     def open(self, path, is_upload=False):
         self._step(path, is_write=is_upload)
-        file = self._get(path) or _fail(errno.ENOENT)
+        file = self._get(self.spelled(path)) or _fail(errno.ENOENT)
         if file.content is None:
             _fail(errno.EISDIR)
         return file if file.is_readable else _fail(errno.EACCES)
@@ -144,6 +155,7 @@ class MemoryDisk:
 
     def list(self, path):
         self._step(path)
+        path = self.spelled(path)
         directory = self._get(path) or _fail(errno.ENOENT)
         if directory.content is not None:
             _fail(errno.ENOTDIR)
@@ -157,8 +169,14 @@ class MemoryDisk:
 
     def status(self, path):
         self._step(path)
-        file = self._table(path).get(path)
+        file = self._table(path).get(self.spelled(path))
         return file and _entry(file)
+
+    def identify(self, path, entry):
+        file = self._table(path).get(self.spelled(path))
+        if self.has_births and file is not None and file.inode == entry.inode:
+            return file.birth
+        return 0 if entry.digest == DIRECTORY else weak_identity(entry)
 
     def digest(self, path):
         return sha256(self.open(path).content)
@@ -171,6 +189,7 @@ class MemoryDisk:
 
     def move(self, source, target):
         self._step(target if source.startswith(STATE) else source, is_write=True)
+        source, target = self.spelled(source), self.spelled(target)
         if self._get(source) is None:
             _fail(errno.ENOENT)
         if self._get(target) is not None:
@@ -180,6 +199,7 @@ class MemoryDisk:
 
     def exchange(self, first, second):
         self._step(second, is_write=True)
+        second = self.spelled(second)
         if self._get(first) is None or self._get(second) is None:
             _fail(errno.ENOENT)
         one, other = self._take(first), self._take(second)
@@ -189,6 +209,7 @@ class MemoryDisk:
 
     def mkdir(self, path, is_private=False):
         self._step(path)
+        path = self.spelled(path)
         if self._get(path) is not None:
             _fail(errno.EEXIST)
         if self.is_full:
@@ -198,6 +219,7 @@ class MemoryDisk:
 
     def rmdir(self, path):
         self._step(path)
+        path = self.spelled(path)
         if (self._get(path) or _fail(errno.ENOENT)).content is not None:
             _fail(errno.ENOTDIR)
         if any(each.startswith(f"{path}/") for each in self.files):

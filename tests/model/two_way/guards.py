@@ -7,8 +7,8 @@ import inspect
 from contextlib import contextmanager
 from typing import NamedTuple
 
+from tests.model.two_way import scenarios
 from tests.model.two_way.memory import MemoryWorld
-from tests.model.two_way.scenarios import RenameDuringScan, RestoreAfterListing
 
 
 class Guard(NamedTuple):
@@ -55,7 +55,7 @@ GUARDS = {
         8,
     ),
     "the cursor covers the listing": Guard(
-        "listing", " or self._epoch not in (None, page.epoch)", "", world=RestoreAfterListing
+        "listing", " or self._epoch not in (None, page.epoch)", "", world=scenarios.RestoreAfterListing
     ),
     "the cursor covers an upload": Guard(
         "journal",
@@ -77,7 +77,44 @@ GUARDS = {
         "engine", "Subtrees((*self._unsynced, *self._executor", "Subtrees((*self._executor", 402
     ),
     "the last copy survives deletions on both sides": Guard(
-        "planning.planner", "if not (leaving and removable):", "if True:", 503
+        "planning.copies", "if not (leaving and removable):", "if True:", 503
+    ),
+    "a reused inode is another directory": Guard(
+        "scan", "identity = self._disk.identify(path, found)\n", "identity = found.inode\n"
+    ),
+    "an equal file is another file": Guard(
+        "scan", "identity=self._disk.identify(path, found))", "identity=found.size)"
+    ),
+    "litter goes with its directory": Guard("planning.planner", "return is_litter(path) and", "return False and"),
+    "a renamed directory is moved whole": Guard(
+        "journal", "renames.put(old, new)", "pass", world=scenarios.RenamedElsewhere
+    ),
+    "an interrupted move is recognized": Guard(
+        "journal",
+        "return operation.identity in identities([found])",
+        "return False",
+        world=scenarios.RenamedElsewhere,
+    ),
+    "the server's new spelling is a rename": Guard(
+        "planning.planner", "renames.setdefault(local, remote)", "pass", world=scenarios.RespelledElsewhere
+    ),
+    "a new local spelling is a rename": Guard(
+        "planning.planner", "moves[remote] = local", "pass", world=scenarios.RespelledHere
+    ),
+    "an edit leaves an equal file alone": Guard(
+        "planning.copies", "if not is_edit(trees", "if True or is_edit(trees", world=scenarios.EqualFilesEdited
+    ),
+    "an uploaded edit leaves an equal file alone": Guard(
+        "journal",
+        "overwritten.append(base)",
+        "removed.add(base.digest)",
+        world=scenarios.EqualFilesEditedDuringPass,
+    ),
+    "a downloaded edit leaves an equal file alone": Guard(
+        "journal", "if not (moved and", "if not (False and", world=scenarios.EqualFilesEditedWithoutRoom
+    ),
+    "a file that was moved away is not edited": Guard(
+        "planning.copies", " and base.identity not in moved", "", world=scenarios.EqualFilesMovedAndRewritten
     ),
     "a private entry is withheld": Guard("privacy", "withheld.add(path)", "pass", 1),
     "new files are held": Guard("planning.holds", "return bool(withheld) and any(", "return False and any(", 1399),
@@ -88,7 +125,7 @@ GUARDS = {
         "planning.holds", "or _has_held_changed(trees, held, unknown)", "", 3771
     ),
     "a hold outlasts a disturbed scan": Guard(
-        "engine", "(not state.stale and scanned.is_complete())", "True", world=RenameDuringScan
+        "engine", "(not state.stale and scanned.is_complete())", "True", world=scenarios.RenameDuringScan
     ),
 }
 

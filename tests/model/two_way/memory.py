@@ -8,13 +8,15 @@ It adds to the rules of :mod:`~tests.model.two_way.world`:
 4. A sync deletes or moves an entry on the server only if its user can read it, has had its content, and has removed
    it from that path.
 5. The base names only content that both sides have had.
+6. A sync moves an entry on the server, with its links and grants, only for a local entry that has had its name.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from contextlib import contextmanager
 
-from callfs.cli.files.trees import parent
+from callfs.cli.files.trees import join, parent
 from callfs.cli.two_way.disk import STAGED
 from callfs.cli.two_way.halts import Halt, Resolution
 from callfs.cli.two_way.planning.values import ABSENT, DIRECTORY
@@ -23,7 +25,7 @@ from callfs.cli.two_way.state import State
 from callfs.cli.two_way.trash import TRASH
 from tests.model.two_way.disk import MemoryDisk, MemoryStore
 from tests.model.two_way.server import REFUSED_NAME, ROOT, MemoryClient, MemoryServer, is_within, sha256
-from tests.model.two_way.world import EXCLUDED_NAME, Laptop, World
+from tests.model.two_way.world import BOILERPLATE, EXCLUDED_NAME, LITTER, Laptop, World
 
 
 class _Browser:
@@ -37,6 +39,9 @@ class _Browser:
 
     def entries(self):
         return self._server.entries()
+
+    def spelled(self, path):
+        return path
 
     def write(self, path, content, original=None):
         world, server = self._world, self._server
@@ -71,6 +76,9 @@ class _Desktop:
 
     def entries(self):
         return self._disk.entries()
+
+    def spelled(self, path):
+        return self._disk.spelled(path)
 
     def copy_of_private_file(self):
         ids = {node.id for node in self._world.server.nodes.values() if node.is_private}
@@ -174,10 +182,23 @@ class MemoryLaptop(Laptop):
         content = world.server.nodes[path].content
         if not world.server.may_read(self.user, path):
             world.fail(f"{self.name} has changed {path}, which is private")
+        if path.endswith(LITTER):
+            return
         if content is not None and is_seen_required and sha256(content) not in self.disk.has_had:
             world.fail(f"{self.name} has changed {path} without having seen it")
         if content is not None and self.is_scan_current and self.disk.entries().get(path) == content:
             world.fail(f"{self.name} has changed {path}, which is still there")
+
+    def check_may_move(self, source, target):
+        if self.disk.ignores_case and source.lower() == target.lower():
+            return
+        if target.startswith(f"{source} (conflict {self.name}"):
+            return
+        name = source.rpartition("/")[2]  # the sync may have moved its directory
+        for paths in self.disk.paths.values():
+            if target in paths and any(each.rpartition("/")[2] == name for each in paths):
+                return
+        self.world.fail(f"{self.name} has given the identity of {source} to {target}, which is another entry")
 
     def _before_save(self, tables):
         self.step("")
@@ -217,6 +238,17 @@ class _WatchedDisk(MemoryDisk):
     def __init__(self, laptop):
         super().__init__(laptop.step)
         self._laptop = laptop
+        self.paths = defaultdict(set)
+        """The paths that each entry has had, by its birth."""
+
+    def create(self, path, content, is_private=False, origin=None):
+        super().create(path, content, is_private, origin)
+        self.paths[self._table(path)[path].birth].add(path)
+
+    def _put(self, path, taken):
+        super()._put(path, taken)
+        for suffix, file in taken.items():
+            self.paths[file.birth].add(path + suffix)
 
     def list(self, path):
         if not path:
@@ -253,6 +285,9 @@ class MemoryWorld(World):
         self.server_place = _Browser(self)
         users = ("alice", "alice", self.server.users[-1])
         self.laptops = [MemoryLaptop(self, name, user) for name, user in zip("ABC", users, strict=True)]
+        for laptop in self.laptops:
+            laptop.disk.has_births = random.random() < 0.85
+            laptop.disk.ignores_case = random.random() < (0.7 if self.theme == "spelling" else 0.1)
         self.secrets = {}
         self.may_be_trashed = set()
         self._rescued = set()
@@ -381,12 +416,20 @@ class MemoryWorld(World):
         """Move refused entries out of the directory, as their messages ask."""
         errors = laptop.outcome if isinstance(laptop.outcome, dict) else {}
         for path, error in errors.items():
+            if "only in case" in str(error):
+                self._end_collision(path)
             is_refused = REFUSED_NAME in path.split("/") or isinstance(error, PermissionError)
             if is_refused and not isinstance(error, Halt) and path in laptop.disk.files:
                 self.log(laptop.name, "moves away", path)
                 self._rescued |= {each for name, each in laptop.disk.entries().items() if is_within(name, path)}
                 laptop.place.remove(path)
                 self.changes += 1
+
+    def _end_collision(self, path):
+        if path in self.server.nodes:
+            self.changes += 1
+            target = join(parent(path), f"renamed {self.changes}")
+            self._move(self.server_place, self.server.entries(), path, target)
 
     def surviving(self):
         trashed = {file.content for laptop in self.laptops for file in laptop.disk.state_files.values()}
@@ -397,7 +440,7 @@ class MemoryWorld(World):
 
     def classify(self, content, origin):
         """Record that content is being written to the file with an ID, or to a copy of it."""
-        if content and self._is_hidden(origin):
+        if content not in (b"", BOILERPLATE) and self._is_hidden(origin):
             self.secrets[content] = origin
 
     def _is_hidden(self, node_id):

@@ -31,6 +31,9 @@ class _Directory:
             if STATE not in path.parts
         }
 
+    def spelled(self, path):
+        return path
+
     def write(self, path, content, original=None):
         if self._random.random() < 0.5:
             (self._root / path).write_bytes(content)
@@ -62,6 +65,9 @@ class _Browser:
             if not entry.is_directory and entry.etag not in self._contents:
                 self._contents[entry.etag] = self._client.read(entry.path)
         return {entry.path[len(self._root) + 1 :]: self._contents.get(entry.etag) for entry in listed}
+
+    def spelled(self, path):
+        return path
 
     def write(self, path, content, original=None):
         self._client.write(f"{self._root}/{path}", content)

@@ -1,22 +1,34 @@
-"""Worlds with a fixed story, for races that are too narrow for random seeds to meet often."""
+"""Worlds with a fixed story, for races that random seeds rarely meet, and for results that no rule can demand."""
 
 from __future__ import annotations
 
 from tests.model.two_way.memory import MemoryWorld
+from tests.model.two_way.world import BOILERPLATE, EXCLUDED_NAME
 
 
 class _Story(MemoryWorld):
-    """A world in which one laptop has synced the file ``a`` from a share, and then :meth:`tell` happens."""
+    """
+    A world in which one laptop has synced the file ``a`` from a share, and then :meth:`tell` happens.
+
+    :ivar expected: the laptop's entries at the end, if they matter.
+    """
+
+    ignores_case = False
+    expected = None
 
     def _populate(self):
         self.server.is_shared = True
         self.laptops = self.laptops[:1]
         self.privacy_rate = 0
         self._write_file(self.server_place, {}, "a")
-        self.laptops[0].advance()
-        self.tell(self.laptops[0])
-        self.laptops[0].advance()
-        self.laptops[0].advance()
+        (laptop,) = self.laptops
+        laptop.disk.has_births, laptop.disk.ignores_case = True, self.ignores_case
+        laptop.advance()
+        self.tell(laptop)
+        laptop.advance()
+        laptop.advance()
+        if self.expected is not None and self.expected != laptop.place.entries():
+            self.fail(f"the result is {laptop.place.entries()}")
 
     def tick(self):
         pass
@@ -53,3 +65,92 @@ class RenameDuringScan(_Story):
         self.server.change("a", is_private=True)
         self._write_file(laptop.place, laptop.place.entries(), "a")
         self.interrupt(laptop, ("a", lambda: laptop.place.rename("a", "b")))
+
+
+class RenamedElsewhere(_Story):
+    """The server swaps two directories that have an excluded file and an edit. The seed says when to crash."""
+
+    def tell(self, laptop):
+        for name in "bc":
+            self.server.mkdir(name)
+            self.server.write(f"{name}/file", name.encode())
+        laptop.advance()
+        laptop.place.write(f"b/{EXCLUDED_NAME}", b"excluded")
+        laptop.disk.edit("b/file", b"edited")
+        laptop.disk.sync_all()
+        for source, target in ("bd", "cb", "dc"):
+            self.server.rename(source, target)
+        self.expected = self.server.entries() | {"c/file": b"edited", f"c/{EXCLUDED_NAME}": b"excluded"}
+        step, crash_at = laptop.step, self.steps + self.seed
+
+        def crashing(path, is_change=False, is_write=False):
+            step(path, is_change, is_write)
+            if self.steps == crash_at:
+                laptop.kill()
+
+        laptop.step = laptop.disk._step = crashing
+
+
+class RespelledElsewhere(_Story):
+    """The server changes only the case of a file that has an unsent edit."""
+
+    ignores_case = True
+
+    def tell(self, laptop):
+        laptop.disk.edit("a", b"edited")
+        self.protected.clear()
+        self.server.rename("a", "A")
+        self.expected = {"A": b"edited"}
+
+
+class RespelledHere(RespelledElsewhere):
+    """The user changes only the case of a file that has been edited on the server."""
+
+    def tell(self, laptop):
+        laptop.place.rename("a", "A")
+        self.protected.clear()
+        self.server.write("a", b"edited")
+        self.expected = {"A": b"edited"}
+
+
+class EqualFilesEdited(_Story):
+    """Each side edits another of two equal files."""
+
+    def tell(self, laptop):
+        for name in "bc":
+            self.server.write(name, BOILERPLATE)
+        laptop.advance()
+        laptop.disk.edit("b", b"here")
+        self.expected = self.server.entries() | {"b": b"here", "c": b"there"}
+        self.edit_on_server(laptop)
+
+    def edit_on_server(self, laptop):
+        self.server.write("c", b"there")
+
+
+class EqualFilesEditedDuringPass(EqualFilesEdited):
+    """The server's edit comes after the plan."""
+
+    def edit_on_server(self, laptop):
+        self.interrupt(laptop, *[("b", lambda: None)] * 2, ("b", lambda: self.server.write("c", b"there")))
+
+
+class EqualFilesEditedWithoutRoom(EqualFilesEdited):
+    """The local edit is uploaded only after the server's has replaced the other file."""
+
+    def edit_on_server(self, laptop):
+        super().edit_on_server(laptop)
+        self.server.is_full = True
+        laptop.advance()
+        self.server.is_full = False
+
+
+class EqualFilesMovedAndRewritten(_Story):
+    """Each side renames another of two equal files over the other one, and uses the old name again."""
+
+    def tell(self, laptop):
+        self.server.write("b", self.server.nodes["a"].content)
+        laptop.advance()
+        for place, source, target in ((laptop.place, "a", "b"), (self.server_place, "b", "a")):
+            place.rename(source, target)
+            self._write_file(place, {}, source)

@@ -383,6 +383,7 @@ class MemoryClient:
             fail(api.FileAlreadyExists)
         server.make_parents(target, self._user)
         self._laptop.check_may_remove(path, is_seen_required=parent(path) != parent(target))
+        self._laptop.check_may_move(path, target)
         server.rename(path, target)
         self._laptop.world.moved_on_server(path, target)
         self._laptop.respond(path)

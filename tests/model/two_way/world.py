@@ -23,6 +23,9 @@ from callfs.client import CallFSError, ConnectionFailed
 from tests.model.two_way.server import is_within
 
 EXCLUDED_NAME = "x"
+LITTER = ".DS_Store"
+BOILERPLATE = b"logo"
+"""Content that unrelated files have. It is neither protected nor secret."""
 _EXCLUDES = Excludes([EXCLUDED_NAME])
 _EVERYTHING = {"write": 4, "rename": 4, "remove": 1, "mkdir": 1, "copy": 1, "repeat_rename": 1, "change_type": 0.3}
 _THEMES = {
@@ -30,6 +33,9 @@ _THEMES = {
     "deleting": _EVERYTHING | {"remove": 4, "change_type": 3, "mkdir": 2},
     "renaming": {"rename": 2, "copy": 0.5, "repeat_rename": 3, "rename_over_copy": 3, "write": 0.1},
     "privacy": {"write": 4, "rename": 4, "repeat_rename": 2, "copy": 0.5, "mkdir": 0.3},
+    "directories": {"rename_directory": 4, "repeat_rename": 2, "write": 3, "mkdir": 1, "rename": 1, "remove": 0.5},
+    "boilerplate": _EVERYTHING | {"write_boilerplate": 3, "replace_directory": 3, "leave_litter": 2},
+    "spelling": _EVERYTHING | {"respell": 5, "rename_directory": 1},
 }
 """The weights of the users' actions. A narrow mix reaches deep cases, in which no other action ends the story."""
 
@@ -187,7 +193,8 @@ class World:
     """
     One seeded run. A subclass has the ``laptops`` and the ``server_place``.
 
-    A *place* is where a user works. It has ``entries``, ``write``, ``mkdir``, ``rename`` and ``remove``.
+    A *place* is where a user works. It has ``entries``, ``write``, ``mkdir``, ``rename`` and ``remove``,
+    and ``spelled``, which returns the path that another spelling leads to.
 
     :ivar protected: the content that must survive.
     :ivar changes: the number of changes by anybody.
@@ -247,6 +254,8 @@ class World:
             action(self.server_place, self.server_place.entries(), "")
         for _ in range(2 if self.theme == "renaming" else 0):
             self._copy(self.server_place, self.server_place.entries(), "")
+        for _ in range(2 if self.theme in ("directories", "boilerplate") else 0):
+            self._make_project(self.server_place)
         for laptop in self.laptops:
             if self.random.random() < 0.9:
                 laptop.advance()
@@ -256,7 +265,7 @@ class World:
         laptop, chance = random.choice(self.laptops), random.random()
         if chance < 0.42 or (chance < 0.6 and self.theme in ("renaming", "privacy")):
             self.act(laptop.place)
-        elif chance > 0.92:
+        elif chance > (0.8 if self.theme in ("directories", "spelling") else 0.92):
             self.act(self.server_place)
         else:
             laptop.advance(None if laptop.is_running else self.resolution_for(laptop))
@@ -296,7 +305,7 @@ class World:
     def check_equal(self, laptop):
         local, remote = laptop.place.entries(), self.server_place.entries()
         for path in sorted(local.keys() | remote.keys()):
-            if local.get(path, 0) == remote.get(path, 0) or EXCLUDED_NAME in path.split("/"):
+            if local.get(path, 0) == remote.get(path, 0) or {EXCLUDED_NAME, LITTER} & {*path.split("/")}:
                 continue
             side = local if path in local else remote
             is_directory = side[path] is None and (path in local) != (path in remote)
@@ -323,7 +332,7 @@ class World:
         """Cause any event that is due."""
 
     def _pick(self, entries, near, is_file=False):
-        paths = sorted(path for path in entries if not is_file or entries[path] is not None)
+        paths = sorted(path for path in entries if not (is_file and entries[path] is None) and LITTER not in path)
         if near in paths and self.random.random() < 0.7:
             return near
         return self.random.choice(paths) if paths else None
@@ -334,7 +343,7 @@ class World:
         directories = ["", *sorted(path for path in entries if entries[path] is None and path.count("/") < 2)]
         directory = parent(beside) if beside and random.random() < 0.6 else random.choice(directories)
         is_rare = random.random() < 0.03 and place is not self.server_place
-        return join(directory, random.choice(self.rare_names if is_rare else self.names))
+        return place.spelled(join(directory, random.choice(self.rare_names if is_rare else self.names)))
 
     def _discard(self, entries, path, keeping=None):
         self.protected -= {content for each, content in entries.items() if is_within(each, path)} - {keeping}
@@ -351,6 +360,45 @@ class World:
         self._discard(entries, path)
         self.protected |= {content} - {b""}
         place.write(path, content)
+
+    def _write_boilerplate(self, place, entries, near):
+        if (path := self._name(place, entries, near)) not in entries:
+            self.log(place.name, "writes boilerplate to", path)
+            place.write(path, BOILERPLATE)
+
+    def _leave_litter(self, place, entries, near):
+        """Show a directory in a file manager. Version 0.6.0 uploads the result."""
+        path = join(parent(self._name(place, entries, near)), LITTER)
+        self.log(place.name, "leaves", path)
+        place.write(path, BOILERPLATE)
+
+    def _make_project(self, place):
+        entries = place.entries()
+        if (path := self._name(place, entries)) not in entries:
+            self.log(place.name, "makes the project", path)
+            place.mkdir(path)
+            place.write(f"{path}/a", BOILERPLATE)
+            self._write_file(place, {}, f"{path}/b")
+
+    def _replace_directory(self, place, entries, near):
+        """Delete a directory and make a similar one, which gets its inode."""
+        if path := self._pick_directory(entries, near):
+            self._remove_entry(place, entries, path)
+            self._make_project(place)
+
+    def _pick_directory(self, entries, near):
+        directories = {path: None for path, content in entries.items() if content is None}
+        return self._pick(directories, near if near in directories else parent(near))
+
+    def _rename_directory(self, place, entries, near):
+        if source := self._pick_directory(entries, near):
+            self._move(place, entries, source, self._name(place, entries, source))
+
+    def _respell(self, place, entries, near):
+        if source := self._pick(entries, near):
+            name = source.rpartition("/")[2]
+            if name.lower() in self.names:
+                self._move(place, entries, source, join(parent(source), name.swapcase()))
 
     def _copy(self, place, entries, near):
         source = self._pick(entries, near, is_file=True)
@@ -387,7 +435,7 @@ class World:
             self._move(place, entries, *sorted(paths, key=lambda path: (path not in entries, self.random.random())))
 
     def _rename_over_copy(self, place, entries, near):
-        files = sorted(path for path in entries if entries[path])
+        files = sorted(path for path in entries if entries[path] and LITTER not in path)
         if pairs := [
             (one, other) for one in files for other in files if one != other and entries[one] == entries[other]
         ]:
@@ -402,6 +450,8 @@ class World:
                 place.mkdir(path)
 
     def _move(self, place, entries, source, target):
+        if place.spelled(target) != source or parent(target) != parent(source):
+            target = place.spelled(target)
         if (
             source not in entries
             or source in lineage(target)

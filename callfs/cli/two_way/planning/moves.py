@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterator, Sequence
 
 from callfs.cli.files.trees import lineage
+from callfs.cli.two_way.planning.copies import identities
 from callfs.cli.two_way.planning.values import (
     DIRECTORY,
+    NO_BASE,
     NO_LOCAL,
     Action,
     Operation,
@@ -25,22 +27,22 @@ def moved_directories(trees: Trees, paths: Sequence[str]) -> dict[str, str]:
     """
     Return the new path of each locally renamed directory, by its old path. Those that moved with it are omitted.
 
-    Inodes are reused, so a file must also be unchanged. Otherwise a new directory could inherit grants and links.
+    Grants and links move too, so it must have the same identity, and must not have been emptied for another use.
 
     :param paths: the paths that differ and may be changed.
     """
     base, local, remote = trees
     arrived = {
-        local[path].inode: path
+        local[path].identity: path
         for path in paths
-        if path not in remote and local.get(path, NO_LOCAL).digest == DIRECTORY
+        if path not in remote and local.get(path, NO_LOCAL).digest == DIRECTORY and local[path].identity
     }
     candidates = {}
     for path in paths if arrived else ():
         agreed, _, there = trees.digests(path)
         if (
             agreed == there == DIRECTORY
-            and (target := arrived.get(base[path].inode))
+            and (target := arrived.get(base[path].identity))
             and path not in lineage(target)
         ):
             candidates[path] = target
@@ -54,8 +56,13 @@ def moved_directories(trees: Trees, paths: Sequence[str]) -> dict[str, str]:
     return {source: target for source, target in moves.items() if not sources.covers(source.rpartition("/")[0])}
 
 
-def with_file_moves(operations: Sequence[Operation], unmovable: Subtrees) -> list[Operation]:
-    """Replace each deletion and creation of the same content on one side with a move."""
+def with_file_moves(trees: Trees, operations: Sequence[Operation], unmovable: Subtrees) -> list[Operation]:
+    """
+    Replace each deletion and creation of the same content on one side with a move.
+
+    Equal local files are interchangeable. On the server, each has its own links, grants and versions, so it moves
+    only if the local file is the same one.
+    """
     deletions = [
         each
         for each in operations
@@ -65,7 +72,7 @@ def with_file_moves(operations: Sequence[Operation], unmovable: Subtrees) -> lis
     creations = [each for each in operations if not each.old and (each.action, each.new) in deleted]
     moves: dict[str, Operation] = {}
     for key in (lambda path: path.rpartition("/")[2], lambda _: None):
-        for deletion, creation in _pairs(deletions, creations, key):
+        for deletion, creation in _pairs(trees, deletions, creations, key):
             action = _MOVES[deletion.action][1]
             etag = deletion.etag if action.is_remote else creation.etag
             move = creation._replace(action=action, source=deletion.path, etag=etag, size=0)
@@ -76,14 +83,15 @@ def with_file_moves(operations: Sequence[Operation], unmovable: Subtrees) -> lis
 
 
 def _pairs(
-    deletions: Sequence[Operation], creations: Sequence[Operation], key: Callable[[str], Hashable]
+    trees: Trees, deletions: Sequence[Operation], creations: Sequence[Operation], key: Callable[[str], Hashable]
 ) -> Iterator[tuple[Operation, Operation]]:
-    groups: dict[Hashable, tuple[list[Operation], list[Operation]]] = {}
-    for each in deletions:
-        groups.setdefault((_MOVES[each.action][0], each.old, key(each.path)), ([], []))[0].append(each)
+    groups: dict[Hashable, list[Operation]] = {}
+    for each in reversed(deletions):
+        identity = trees.base.get(each.path, NO_BASE).identity if each.action.is_remote else None
+        groups.setdefault((_MOVES[each.action][0], each.old, key(each.path), identity), []).append(each)
     for each in creations:
-        groups.setdefault((each.action, each.new, key(each.path)), ([], []))[1].append(each)
-    for sources, targets in groups.values():
-        # Equal local files are interchangeable, but on the server each has its own links and versions.
-        if sources and (not sources[0].action.is_remote or len(sources) == len(targets) == 1):
-            yield from zip(sources, targets, strict=False)
+        known_as = identities([trees.local[each.path]]) - {0} if each.action.is_remote else [None]
+        for identity in known_as:
+            if sources := groups.get((each.action, each.new, key(each.path), identity)):
+                yield sources.pop(), each
+                break

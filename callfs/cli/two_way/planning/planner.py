@@ -9,7 +9,7 @@ One side has changed                         Repeat the change on the other side
 One side has changed, the other has deleted  The change wins
 Both have changed                            The local file takes a conflict name
 A file and a directory have the same name    The file takes a conflict name
-A directory was deleted                      Delete it, unless something in it stays
+A directory was deleted                      Delete it with its litter, unless something else in it stays
 Each side has removed a copy of a file       Keep the local copy, because each side may have only moved it
 An entry has become private                  Upload any edit privately, and then delete the local copy
 ===========================================  ==============================================================
@@ -19,15 +19,20 @@ A decision takes one step, and the next round decides again. Paths are visited c
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 
 from callfs.cli.files.trees import lineage, parent
+from callfs.cli.two_way.planning.copies import last_copies
+from callfs.cli.two_way.planning.litter import is_litter
 from callfs.cli.two_way.planning.moves import moved_directories, with_file_moves
+from callfs.cli.two_way.planning.renames import Follower, moved_path
+from callfs.cli.two_way.planning.spellings import Spellings, find_spellings
 from callfs.cli.two_way.planning.values import (
     ABSENT,
     DIRECTORY,
+    EMPTY,
     NO_BASE,
     NO_LOCAL,
     NO_REMOTE,
@@ -39,7 +44,6 @@ from callfs.cli.two_way.planning.values import (
     Trees,
     agreement,
     conflict_names,
-    is_content,
     is_file,
 )
 from callfs.client.readers import LOCAL, PRIVATE
@@ -54,6 +58,7 @@ class Problem(Enum):
     HELD = 1
     PRIVATE = 2
     NO_PARENT = 3
+    COLLISION = 4
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -67,6 +72,9 @@ class Limits:
     :ivar held: the local entries that must not become readable; see :mod:`~callfs.cli.two_way.planning.holds`.
     :ivar unmovable: the entries that the server does not move, so that they have to be uploaded again.
     :ivar is_complete: whether no entry can have been overlooked on either side.
+    :ivar renames: see :mod:`~callfs.cli.two_way.planning.renames`.
+    :ivar stays_excluded: returns whether an excluded entry would also be excluded at another path.
+    :ivar ignores_case: whether the disk takes names that differ only in case or Unicode form for the same entry.
     """
 
     excluded: Subtrees = field(default_factory=Subtrees)
@@ -75,6 +83,9 @@ class Limits:
     held: Subtrees = field(default_factory=Subtrees)
     unmovable: Subtrees = field(default_factory=Subtrees)
     is_complete: bool = True
+    renames: Mapping[str, str] = field(default_factory=dict)
+    stays_excluded: Callable[[str, str], bool] = lambda path, new_path: True
+    ignores_case: bool = False
 
 
 @dataclass
@@ -84,11 +95,13 @@ class Plan:
 
     :ivar operations: in an order in which they can be performed.
     :ivar base: the base entries to save before that. ``None`` deletes one.
+    :ivar renames: the new value of :attr:`Limits.renames`, to save with them.
     :ivar needs_complete_view: whether a decision was put off because of :attr:`Limits.is_complete`.
     """
 
     operations: list[Operation] = field(default_factory=list)
     base: dict[str, BaseEntry | None] = field(default_factory=dict)
+    renames: dict[str, str] = field(default_factory=dict)
     problems: dict[str, Problem] = field(default_factory=dict)
     needs_complete_view: bool = False
 
@@ -100,24 +113,6 @@ def plan(trees: Trees, limits: Limits, label: str) -> Plan:
     :param label: the machine and time that conflict names contain.
     """
     return _Planner(trees, limits, label).run()
-
-
-def last_copies(trees: Trees, paths: Sequence[str], limits: Limits) -> set[str]:
-    """Return the local files that must stay, because the sync is about to remove their content from the server."""
-    leaving, removable = set(), set()
-    for path in paths:
-        base, local, remote = trees.digests(path)
-        is_unknown = limits.unknown.covers(path)
-        if is_content(base) and local != base and (remote == base or is_unknown):
-            leaving.add(base)
-        if not is_unknown and (
-            local == base != remote or (local in (base, remote) and limits.withheld.covers(path))
-        ):
-            removable.add(path)
-    if not (leaving and removable):
-        return set()
-    leaving -= {entry.digest for path, entry in trees.local.items() if path not in removable}
-    return {path for path in removable if trees.local.get(path, NO_LOCAL).digest in leaving}
 
 
 class _Planner:
@@ -132,6 +127,8 @@ class _Planner:
         self._occupied_locally: set[str] = set()
         """The directories with a local descendant that is left alone."""
         self._occupied_remotely: set[str] = set()
+        self._litter: dict[str, list[str]] = {}
+        """The litter of both sides, by directory."""
 
     def run(self) -> Plan:
         trees, limits = self._trees, self._limits
@@ -140,9 +137,19 @@ class _Planner:
             differing.update(path for path in trees.local if limits.withheld.covers(path))
         paths = sorted(differing, reverse=True)
         del differing
-        self._last_copies = last_copies(trees, paths, limits)
-        moving = self._move_directories(paths)
+        spellings = find_spellings(trees, paths if limits.ignores_case else (), limits.excluded)
+        moving = self._move_whole(paths, spellings)
+        colliding = {*spellings.collisions, *spellings.pairs, *spellings.pairs.values()}
+        for path in colliding:
+            if path in spellings.collisions or not (moving.covers(path) or limits.unknown.covers(path)):
+                self._plan.problems[path] = Problem.COLLISION
+        moving.update(colliding)
+        undecided = Subtrees((*limits.unknown, *colliding, *self._plan.renames))
+        self._last_copies = last_copies(trees, paths, undecided, limits.withheld)
         for path in limits.excluded | limits.unknown | moving:
+            if path in limits.excluded and self._is_removable_litter(path):
+                self._litter.setdefault(parent(path), []).append(path)
+                continue
             _add_ancestors(self._occupied_locally, path)
             _add_ancestors(self._occupied_remotely, path)
         for path in paths:
@@ -157,15 +164,60 @@ class _Planner:
         self._order()
         return self._plan
 
-    def _move_directories(self, paths: Sequence[str]) -> Subtrees:
-        """Plan the moves of whole directories. Return both ends of each, which the next round compares."""
-        limits = self._limits
+    def _move_whole(self, paths: Sequence[str], spellings: Spellings) -> Subtrees:
+        """Plan the moves that take their base entries along. Return both ends, which the next round compares."""
+        trees, limits = self._trees, self._limits
+        moving = self._follow_renames(spellings)
         barred = Subtrees(limits.excluded | limits.unknown | limits.withheld | limits.unmovable)
-        moves = moved_directories(self._trees, [path for path in paths if not barred.covers(path)])
+        barred.update(moving, spellings.collisions)
+        respelled = {local: remote for remote, local in spellings.pairs.items()}
+        moves = moved_directories(trees, [path for path in paths if not barred.covers(path)])
+        moves = {source: target for source, target in moves.items() if respelled.get(target, source) == source}
+        barred.update(moves, moves.values())
+        for local, remote in respelled.items():
+            if trees.base.get(remote, NO_BASE).digest and not (barred.covers(local) or barred.covers(remote)):
+                moves[remote] = local
         for source, target in moves.items():
-            self._plan.operations.append(Operation(Action.MOVE_REMOTE, target, source, DIRECTORY))
-            _add_ancestors(self._needed, target)
-        return Subtrees((*moves, *moves.values()))
+            entry = trees.remote[source]
+            kind = DIRECTORY if entry.digest == DIRECTORY else UNMEASURED
+            self._plan.operations.append(Operation(Action.MOVE_REMOTE, target, source, kind, etag=entry.etag))
+        for each in self._plan.operations:
+            _add_ancestors(self._needed, each.path)
+        return Subtrees((*moving, *moves, *moves.values()))
+
+    def _follow_renames(self, spellings: Spellings) -> Subtrees:
+        """Plan the local moves for the server's renames, and return the paths that must wait for them."""
+        limits = self._limits
+        renames, targets = dict(limits.renames), set(limits.renames.values())
+        for remote, local in spellings.pairs.items():
+            if remote not in targets:
+                renames.setdefault(local, remote)
+        if not renames:
+            return Subtrees()
+        follower = Follower(
+            trees=self._trees,
+            barred=Subtrees(limits.excluded | limits.withheld),
+            unknown=Subtrees(limits.unknown | spellings.collisions),
+            spellings=spellings.pairs,
+            may_move=self._keeps_exclusions,
+            label=self._label,
+        )
+        follower.run(renames)
+        self._plan.operations += follower.operations
+        self._plan.renames = follower.remaining
+        return follower.moving
+
+    def _keeps_exclusions(self, source: str, target: str) -> bool:
+        """Return whether the excluded entries in a directory would not be uploaded after a move."""
+        return all(
+            self._limits.stays_excluded(path, moved_path(path, source, target))
+            for path in self._limits.excluded
+            if path.startswith(f"{source}/")
+        )
+
+    def _is_removable_litter(self, path: str) -> bool:
+        remote = self._trees.remote.get(path, NO_REMOTE)
+        return is_litter(path) and remote.digest != DIRECTORY and not remote.is_foreign
 
     def _decide(self, path: str) -> None:
         trees = self._trees
@@ -297,12 +349,18 @@ class _Planner:
         elif action.is_remote:
             readers = "" if remote.digest else PRIVATE if was_private else LOCAL if local.is_private else ""
             new, size = (ABSENT, 0) if action in DELETIONS else (local.digest, local.size)
-            operation = Operation(action, path, "", new, remote.digest, remote.etag, readers, size)
+            operation = Operation(
+                action, path, "", new, remote.digest, remote.etag, readers, size, identity=local.identity
+            )
         else:
             readers = PRIVATE if remote.is_private else ""
             new, size = (ABSENT, 0) if action in DELETIONS else (remote.digest, remote.size)
             operation = Operation(action, path, "", new, local.digest, remote.etag, readers, size)
         self._plan.operations.append(operation)
+        if action in DELETIONS and operation.old == DIRECTORY:
+            for litter in self._litter.get(path, ()):
+                etag = trees.remote.get(litter, NO_REMOTE).etag
+                self._plan.operations.append(Operation(action, litter, old=EMPTY, etag=etag))
 
     def _has_directory(self, path: str, *, on_server: bool) -> bool:
         return not path or self._trees.digests(path)[2 if on_server else 1] == DIRECTORY
@@ -313,7 +371,7 @@ class _Planner:
             return (
                 are_any_put_off and is_file(operation.old) and DIRECTORY in self._trees.digests(operation.path)[1:]
             )
-        return operation.new == DIRECTORY and (are_any_put_off or bool(operation.source))
+        return operation.moves_base or (operation.new == DIRECTORY and are_any_put_off)
 
     def _order(self) -> None:
         """Sort the operations, and put off those whose directory cannot exist yet."""
@@ -327,7 +385,7 @@ class _Planner:
             # Writes into a directory that may be private wait for a listing, so that they can depend on that.
             if each.action is Action.MKDIR_LOCAL or (each.action is Action.MKDIR_REMOTE and not each.readers):
                 created.add(each.path)
-        ready = with_file_moves(ready, Subtrees(self._limits.unmovable | self._limits.withheld))
+        ready = with_file_moves(self._trees, ready, Subtrees(self._limits.unmovable | self._limits.withheld))
         if any(self._makes_room(each, bool(put_off)) for each in ready):  # the next round may recognize more moves
             ready = [each for each in ready if each.action not in DELETIONS or self._makes_room(each, True)]
         self._plan.operations = [

@@ -35,12 +35,14 @@ class BaseEntry(NamedTuple):
 
     :ivar digest: ``ABSENT`` if the agreement is void. The entry then only remembers the privacy.
     :ivar is_private: whether the server's entry was private. If the sync has to create it again, it is private too.
-    :ivar inode: the local inode of a directory.
+    :ivar inode: the local inode of a directory. Only version 0.6.0 uses it.
+    :ivar identity: that of the local entry.
     """
 
     digest: bytes
     is_private: bool = False
     inode: int = 0
+    identity: int = 0
 
 
 class LocalEntry(NamedTuple):
@@ -49,6 +51,8 @@ class LocalEntry(NamedTuple):
 
     :ivar is_private: whether other local users cannot read it. This matters only for a new entry.
     :ivar ctime: in nanoseconds, or 0 if a further change might not alter it, so that the digest cannot be reused.
+    :ivar identity: a number that it keeps when it is renamed, and that no other entry gets. If the file system
+        has none, it is :func:`weak_identity` for a file, and 0 for a directory. Only a scan determines it.
     """
 
     digest: bytes
@@ -57,6 +61,7 @@ class LocalEntry(NamedTuple):
     size: int = 0
     mtime: int = 0
     ctime: int = 0
+    identity: int = 0
 
 
 class RemoteEntry(NamedTuple):
@@ -108,7 +113,18 @@ class Trees(NamedTuple):
 
 def agreement(local: LocalEntry, remote: RemoteEntry) -> BaseEntry:
     """Return the base entry for equal sides."""
-    return BaseEntry(local.digest, remote.is_private, local.inode if local.digest == DIRECTORY else 0)
+    inode = local.inode if local.digest == DIRECTORY else 0
+    return BaseEntry(local.digest, remote.is_private, inode, local.identity)
+
+
+def weak_identity(file: LocalEntry) -> int:
+    """Return a negative substitute for a file's identity. A new file shares it only with a copied mtime."""
+    return -1 - (file.inode * 0x9E3779B97F4A7C15 + file.mtime) % 2**63
+
+
+def is_same_entry(base: BaseEntry, local: LocalEntry) -> bool:
+    """Return whether a local entry is known to be the one that a base entry describes."""
+    return bool(base.identity) and base.identity in (local.identity, weak_identity(local))
 
 
 class Subtrees(set[str]):
@@ -155,13 +171,14 @@ class Operation(NamedTuple):
     A change to one side.
 
     :ivar source: the path from which an entry moves to ``path``.
-    :ivar new: the digest of what is put at ``path``.
-    :ivar old: the digest of what is replaced or deleted there.
+    :ivar new: the digest of what is put at ``path``; see also :attr:`moves_base`.
+    :ivar old: the digest of what is replaced or deleted there. Litter counts as ``EMPTY``.
     :ivar etag: the entity tag that the server's file must still have.
     :ivar readers: the intent for a new entry; see :meth:`callfs.client.Client.write`.
     :ivar size: the number of bytes to transfer.
     :ivar result: the entity tag that an upload has produced, once the server has responded.
     :ivar is_done: whether the operation is known to have happened. For the server, only the feed proves that.
+    :ivar identity: that of the local entry which is uploaded or moved.
     """
 
     action: Action
@@ -174,6 +191,12 @@ class Operation(NamedTuple):
     size: int = 0
     result: str = ""
     is_done: bool = False
+    identity: int = 0
+
+    @property
+    def moves_base(self) -> bool:
+        """Whether it moves an entry with its base entries, whatever it contains. A file is then ``UNMEASURED``."""
+        return self.action in (Action.MOVE_LOCAL, Action.MOVE_REMOTE) and self.new in (DIRECTORY, UNMEASURED)
 
     @property
     def paths(self) -> tuple[str, ...]:
@@ -181,7 +204,7 @@ class Operation(NamedTuple):
         return (self.path, self.source) if self.source else (self.path,)
 
 
-def conflict_names(path: str, label: str) -> Iterator[str]:
+def conflict_names(path: str, label: str, reason: str = "conflict") -> Iterator[str]:
     """Yield the names for a conflict copy of a file, beside it and with its extension, in order of preference."""
     directory, slash, name = path.rpartition("/")
     stem, dot, extension = name.rpartition(".")
@@ -189,7 +212,7 @@ def conflict_names(path: str, label: str) -> Iterator[str]:
         stem, dot, extension = name, "", ""
     number = 1
     while True:
-        suffix = f" (conflict {label}{'' if number == 1 else f' {number}'}){dot}{extension}"
+        suffix = f" ({reason} {label}{'' if number == 1 else f' {number}'}){dot}{extension}"
         shortened = stem.encode()[: 255 - len(suffix.encode())].decode(errors="ignore")
         yield f"{directory}{slash}{shortened}{suffix}"
         number += 1

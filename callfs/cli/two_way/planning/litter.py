@@ -1,0 +1,23 @@
+"""
+The files that file managers write into the directories that they show.
+
+They are excluded, but unlike other excluded entries they are deleted with their directory.
+"""
+
+from __future__ import annotations
+
+import re
+
+_LITTER = re.compile(
+    r"""
+    \.DS_Store | \._.+                         # the Finder, and its AppleDouble files
+    | (?i: desktop\.ini | (eh)?thumbs\.db )    # Windows Explorer
+    | \.directory                              # KDE's Dolphin
+    """,
+    re.VERBOSE | re.DOTALL,
+)
+
+
+def is_litter(path: str) -> bool:
+    """Return whether a file at a path is litter."""
+    return _LITTER.fullmatch(path, path.rfind("/") + 1) is not None
