@@ -229,7 +229,7 @@ class Brake:
         return not self._state.received.get(operation.path, True)
 
     def count(self, operation: Operation) -> None:
-        """Count an operation that has succeeded, or has started in the background."""
+        """Count an operation that is about to start, so that a crash cannot hide it."""
         state, path, now = self._state, operation.path, self._seconds()
         if not self._is_approved and self._destroys(operation):
             if operation.action.is_remote:
@@ -238,6 +238,10 @@ class Brake:
                 state.destroyed.put(f"{'remote' if operation.action.is_remote else 'local'}:{path}", now)
             elif not operation.action.is_remote:
                 state.settings.put("received_at", now)
+
+    def follow(self, operation: Operation) -> None:
+        """Note the entries that a successful operation has created, moved or replaced."""
+        state, path, now = self._state, operation.path, self._seconds()
         if operation.source:
             for table in (state.created, state.sent):
                 _follow_move(table, operation)

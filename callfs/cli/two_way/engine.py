@@ -109,7 +109,7 @@ class Pass:
         self._journal = Journal(state, disk, self._trash, self._report_conflict)
         self._listing = Listing(state, context.server, self._journal.observe, context.jobs)
         self._executor = Executor(
-            state, disk, context.server, observer, self._trash, self._settle_local, context.jobs
+            state, disk, context.server, observer, self._trash, self._brake, self._settle_local, context.jobs
         )
         self._scanned_at = 0.0
         self._unsynced: dict[str, Exception] = {}
@@ -152,7 +152,7 @@ class Pass:
             return False
         finished = self._executor.collect(self._background)
         self._scanner.doubt(operation.path for operation, _ in finished)
-        self._executor.start(self._background, self._brake.count)
+        self._executor.start(self._background)
         return bool(finished) and not (self._background and all(is_success for _, is_success in finished))
 
     def _run_round(self) -> bool:
@@ -200,7 +200,7 @@ class Pass:
         created = {each.path for each in operations if each.action in MKDIRS}
         large = {each for each in operations if each.size >= MIN_BYTES}
         background.assign(each for each in large if parent(each.path) not in created)
-        self._executor.start(background, self._brake.count)
+        self._executor.start(background)
         above = {path for each in background.running for path in lineage(each)}
         others = [each for each in operations if each not in large and above.isdisjoint(each.paths)]
         return without_overtaking(others, [*large, *background])
@@ -221,7 +221,7 @@ class Pass:
 
     def _perform(self, operations: Sequence[Operation]) -> bool:
         self._scanner.doubt(path for each in operations for path in each.paths)
-        return self._executor.perform(operations, self._brake.count)
+        return self._executor.perform(operations)
 
     def _without_waiting(self, operations: list[Operation]) -> list[Operation]:
         if self._deletes_anyway:

@@ -19,6 +19,7 @@ from callfs.cli.files.transfer_pool import MIN_LARGE_BYTES
 from callfs.cli.files.trees import lineage, parent
 from callfs.cli.two_way.actions import KEEPS_CHANGING, Actions, Premises
 from callfs.cli.two_way.background import Background
+from callfs.cli.two_way.brake import Brake
 from callfs.cli.two_way.disk import Disk
 from callfs.cli.two_way.journal import needs_record
 from callfs.cli.two_way.planning.values import (
@@ -102,6 +103,7 @@ class Executor:
         server: Server,
         observer: Observer,
         trash: Trash,
+        brake: Brake,
         settle: Callable[[Iterable[str]], object],
         jobs: int,
     ) -> None:
@@ -110,6 +112,7 @@ class Executor:
         self._server = server
         self._observer = observer
         self._trash = trash
+        self._brake = brake
         self._settle = settle
         self._actions = Actions(disk, server, lambda count: observer.meter.add_bytes(count))
         self._jobs = jobs
@@ -122,7 +125,7 @@ class Executor:
         self.given_up = Subtrees()
         self.unmovable = Subtrees()
 
-    def perform(self, operations: Sequence[Operation], on_success: Callable[[Operation], object]) -> bool:
+    def perform(self, operations: Sequence[Operation]) -> bool:
         """
         Perform operations. An error costs only its entries, but a lost connection ends the call.
 
@@ -137,8 +140,7 @@ class Executor:
                 for operation, outcome in run_all(
                     self._attempt, batch, paths=lambda each: each.paths, jobs=self._jobs
                 ):
-                    if self._record(operation, outcome):
-                        on_success(operation)
+                    self._record(operation, outcome)
             finally:
                 self._settle([each.path for each in batch])
             if "" in self._blocked:
@@ -161,16 +163,16 @@ class Executor:
         if size := sum(map(_local_size, operations)):
             self._trash.make_room(size)
         for each in filter(needs_record, operations):
+            self._brake.count(each)
             state.pending.put(each.path, each)
         state.commit()
 
-    def start(self, background: Background, on_start: Callable[[Operation], object]) -> None:
+    def start(self, background: Background) -> None:
         """Start the transfers whose turn it is. Later rounds change the state, so they get what they need of it."""
         if operations := background.take_next():
             self._prepare(operations)
         for each in operations:
             background.start(each, partial(self._transfer, each, self._premises(each)))
-            on_start(each)
 
     def _transfer(self, operation: Operation, premises: Premises) -> Operation | Exception:
         try:
@@ -221,12 +223,12 @@ class Executor:
             if size:
                 self._observer.meter.finish_file()
 
-    def _record(self, operation: Operation, outcome: Operation | Moved | Exception | None) -> bool:
-        """Process the outcome of an attempt in the main thread, and return whether it was a success."""
+    def _record(self, operation: Operation, outcome: Operation | Moved | Exception | None) -> None:
+        """Process the outcome of an attempt in the main thread."""
         state, path = self._state, operation.path
         if outcome is None:
             state.pending.put(path, None)
-            return False
+            return
         self._attempts[operation.action][path] += 1
         is_last = self._attempts[operation.action][path] >= _MAX_ATTEMPTS
         if isinstance(outcome, Exception):
@@ -238,20 +240,20 @@ class Executor:
                 self._give_up(operation, outcome)
                 if operation.action is Action.UPLOAD and isinstance(outcome, InsufficientStorage) and not is_last:
                     self._lacking_room.add(path)
-            return False
+            return
         self._observer.performed(operation)
+        self._brake.follow(operation)
         if operation.action is Action.DELETE_REMOTE:
             self._retry_for_room()
         if isinstance(outcome, Moved):
             self._observer.moved(operation, outcome)
-            return True
+            return
         if operation.new == UNMEASURED and not operation.source:
             state.measured.put(operation.etag, outcome.new)
             if state.remote.get(path, NO_REMOTE).etag == operation.etag:
                 state.remote.put(path, state.remote[path]._replace(digest=outcome.new))
         if needs_record(operation):
             state.pending.put(path, outcome)
-        return True
 
     def without_repeated(self, operations: Sequence[Operation]) -> list[Operation]:
         """Give up the operations whose entries have changed again after each attempt, and return the others."""
