@@ -193,6 +193,7 @@ class MemoryClient:
     """The methods of the client that a sync uses. The laptop's ``request`` lets other things happen."""
 
     url = "https://files.example"
+    _origin = SimpleNamespace(is_answering=lambda: False)
 
     def __init__(self, server, laptop, user):
         self._server = server
