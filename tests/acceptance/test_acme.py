@@ -74,7 +74,7 @@ def wait_for(node, state):
         found = finding(node)
         return found if found["details"]["state"] == state and found["details"]["next_attempt_at"] else None
 
-    return eventually(reached, within_seconds=60, what=f"the state {state}")
+    return eventually(reached, within_seconds=60, what=f"the state {state}", is_costly=True)
 
 
 def presented(node, trust, name=DOMAIN):
@@ -162,7 +162,12 @@ def test_renewal_and_outage(node, pebble):
         head = download.read_head()
         first = x509.load_der_x509_certificate(download.socket.getpeercert(binary_form=True))
         anyone = node.trust()
-        eventually(lambda: presented(node, anyone) not in (None, first), within_seconds=60, what="a renewal")
+        eventually(
+            lambda: presented(node, anyone) not in (None, first),
+            within_seconds=60,
+            what="a renewal",
+            is_costly=True,
+        )
         assert download.read_body(head) == CONTENT
     assert "certificate_expires" not in node.log_text()
     assert "callfs_server_certificate_expiry" not in metrics(node)
@@ -173,7 +178,12 @@ def test_renewal_and_outage(node, pebble):
     assert 'callfs_alarm{name="certificate",severity="warning"} 1.0' in metrics(node)
     assert "callfs_acme_failing 1.0" in metrics(node)
     assert presented(node, anyone).issuer == first.issuer
-    eventually(lambda: "certificate expired at" in finding(node)["text"], within_seconds=30, what="the expiry")
+    eventually(
+        lambda: "certificate expired at" in finding(node)["text"],
+        within_seconds=30,
+        what="the expiry",
+        is_costly=True,
+    )
     assert_local_commands_work(node, "dave")
 
     pebble.lifetime_seconds = 86400
@@ -226,7 +236,12 @@ def test_challenge_port(node, pebble):
         assert (found["details"]["reason"], pebble.orders()) == ("listen", 0)
         assert "Address already in use" in found["text"]
     node.signal(signal.SIGHUP)
-    eventually(lambda: finding(node)["details"]["reason"] == "connection", within_seconds=60, what="an order")
+    eventually(
+        lambda: finding(node)["details"]["reason"] == "connection",
+        within_seconds=60,
+        what="an order",
+        is_costly=True,
+    )
     assert "the CA cannot reach port 80" in finding(node)["text"]
     node.write_config({"server": pebble.settings()})
     node.restart()

@@ -136,7 +136,7 @@ def test_a_holder_that_loses_the_bucket_hands_over(tmp_path, settings):
 def test_a_rolling_upgrade_from_format_4(tmp_path, settings, kind, format_4_code):
     def add_released():
         node = cluster.add_node()
-        node.fresh, node.environment = True, {"PYTHONPATH": str(format_4_code)}
+        node.environment = {"PYTHONPATH": str(format_4_code)}
         return node
 
     def status():
@@ -152,7 +152,7 @@ def test_a_rolling_upgrade_from_format_4(tmp_path, settings, kind, format_4_code
                 assert client.get("/file").body == data
         assert ("node_outdated", "node-1") in status()
         assert old.terminate() == 0
-        old.fresh, old.environment = False, {}
+        old.environment = {}
         with closing(old.start().client()) as client:
             assert client.get("/file").body == data
         assert "node_outdated" not in run(new, "status", "--json")

@@ -20,7 +20,7 @@ def _caches(node, thumbnail):
 def test_child_quotas_and_erasing_wait_for_the_last_node(tmp_path, released_code):
     with running_cluster(tmp_path, "redis", nodes=0) as cluster:
         older, newer = cluster.add_node(), cluster.add_node()
-        older.fresh, older.environment = True, {"PYTHONPATH": str(released_code)}
+        older.environment = {"PYTHONPATH": str(released_code)}
         older.start()
         newer.start()
         with Client(newer.origin, newer.keys["carol"], patience_seconds=0) as admin:
@@ -35,7 +35,7 @@ def test_child_quotas_and_erasing_wait_for_the_last_node(tmp_path, released_code
                 admin.erase("/eve")
             assert admin.stat("/eve/avatar").size
             assert older.terminate() == 0
-            older.fresh, older.environment = False, {}
+            older.environment = {}
             older.start()
 
             def is_accepted():
@@ -56,16 +56,14 @@ def test_backups_continue_across_upgrades_and_a_downgrade(copies, released_code)
     released = {"PYTHONPATH": str(released_code)}
 
     def as_released(command, node, place):
-        done = callfs(
-            command, "-c", str(node.config_path), str(place), environment=released, fresh=True, folder=node.folder
-        )
+        done = callfs(command, "-c", str(node.config_path), str(place), environment=released, folder=node.folder)
         assert done.returncode == 0, done.stderr
 
     def run_and_upgrade(node, name):
-        node.fresh, node.environment = True, released
+        node.environment = released
         as_released("backup", put(node.start(), f"{name}-old"), copies.backups)
         node.terminate()
-        node.fresh, node.environment = False, {}
+        node.environment = {}
         assert not copies.back_up(put(node.start(), f"{name}-new"), "--keep=9")["diverged"]
         node.terminate()
 

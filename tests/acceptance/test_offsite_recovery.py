@@ -170,7 +170,7 @@ def test_a_takeover_during_an_upload_stops_the_expiry(site, provider, new_node):
 
 
 def test_release_0_5_neither_expires_nor_hides_its_successor(site, new_node, tmp_path):
-    released = {"environment": {"PYTHONPATH": str(extract_release(tmp_path, "0.5.0"))}, "fresh": True}
+    released = {"environment": {"PYTHONPATH": str(extract_release(tmp_path, "0.5.0"))}}
     with closing(Daemon(new_node().folder, {"auth": site.node.settings["auth"]}, **released).start()) as old:
         run("backup", site, old, folder=tmp_path, **released)
     new = new_node()

@@ -45,6 +45,22 @@ def bodies(viewers):
         return set(threads.map(lambda viewer: viewer[0].read_body(viewer[1]), viewers))
 
 
+def check_bodies(viewers):
+    """Read all bodies at once. They are compared as they arrive, because keeping them would take 500 MB."""
+
+    def check(wire, head):
+        offset = 0
+        assert int(head["Content-Length"]) == len(VIDEO)
+        while offset < len(VIDEO):
+            piece = wire.read_some(min(len(VIDEO) - offset, 1 << 18))
+            is_expected = bool(piece) and VIDEO.startswith(piece, offset)
+            assert is_expected, f"the body ends or differs after {offset} bytes"
+            offset += len(piece)
+
+    with ThreadPoolExecutor(len(viewers)) as threads:
+        list(threads.map(check, *zip(*viewers, strict=True)))
+
+
 def wait_until_suspended(node, count):
     """Wait for all downloads but those that fit into a quarter of the memory, where it is no longer short."""
     eventually(lambda: gauge(node, SUSPENDED) >= count - 16, within_seconds=30, what="suspended downloads")
@@ -57,7 +73,7 @@ def watch_while_replaced(node, writer=None):
             assert another.get("/video").body == VIDEO
         assert alice.put("/video", b"newer").status == 200
         assert alice.delete("/video", "permanent=true").status == 204
-        assert bodies(viewers) == {VIDEO}
+        check_bodies(viewers)
     wait_for_gauge(node, SUSPENDED, 0)
 
 
@@ -119,7 +135,7 @@ def test_content_that_could_be_deleted_stays_open(start_daemon):
         assert stays(lambda: gauge(node, SUSPENDED) == 0, for_seconds=2)
         assert alice.delete("/video", "permanent=true").status == 204
         eventually(lambda: all(path.endswith("(deleted)") for path in open_blobs(node)), what="deleted shards")
-        assert bodies(viewers) == {VIDEO}
+        check_bodies(viewers)
 
 
 def test_a_download_resumes_although_uploads_have_taken_its_memory(start_daemon):
@@ -128,7 +144,7 @@ def test_a_download_resumes_although_uploads_have_taken_its_memory(start_daemon)
     with paused(node, count=40) as viewers:
         wait_until_suspended(node, 40)
         with full(node):
-            assert bodies(viewers) == {VIDEO}
+            check_bodies(viewers)
 
 
 def test_the_write_timeout_ends_a_suspended_download(start_daemon):
@@ -144,7 +160,8 @@ def test_several_ranges(start_daemon):
     node = start_daemon(SMALL_NODE, secure=True)
     store(node)
     with paused(node, headers={"Range": "bytes=7-2999999,3000007-"}) as viewers:
-        for body in bodies(viewers):
+        for wire, head in viewers:
+            body = wire.read_body(head)
             assert VIDEO[7:3_000_000] + b"\r\n" in body
             assert VIDEO[3_000_007:] + b"\r\n" in body
 

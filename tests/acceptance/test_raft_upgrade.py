@@ -250,7 +250,6 @@ def test_display_names_wait_for_the_last_node_of_the_real_release(tmp_path, requ
 
     def make(folder, settings, nodes):
         cluster = RaftCluster(folder, settings, nodes)
-        cluster.nodes[0].fresh = True
         cluster.nodes[0].environment["PYTHONPATH"] = str(format_4_code)
         return cluster
 

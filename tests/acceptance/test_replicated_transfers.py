@@ -60,7 +60,7 @@ def test_a_write_takes_one_entry(tmp_path):
 def test_beside_the_release(tmp_path, released_code):
     def mixed(*arguments):
         cluster = RaftCluster(*arguments)
-        cluster.nodes[0].fresh, cluster.nodes[0].environment = True, {"PYTHONPATH": str(released_code)}
+        cluster.nodes[0].environment = {"PYTHONPATH": str(released_code)}
         return cluster
 
     with running_raft_cluster(tmp_path, make=mixed) as cluster:
@@ -104,7 +104,7 @@ def test_a_rolling_upgrade_with_tls(tmp_path, released_code):
     def released(*arguments):
         cluster = TLSCluster(*arguments)
         for node in cluster.nodes:
-            node.fresh, node.environment = True, {"PYTHONPATH": str(released_code)}
+            node.environment = {"PYTHONPATH": str(released_code)}
         return cluster
 
     with running_raft_cluster(tmp_path, settings={"limits": ROOMY_LIMITS}, make=released) as cluster:
@@ -116,7 +116,7 @@ def test_a_rolling_upgrade_with_tls(tmp_path, released_code):
         leader = cluster.leader()
         first, last = cluster.others(leader)
         for step, node in enumerate((first, leader, last)):  # the second step is an election between versions
-            node.fresh, node.environment = False, {}
+            node.environment = {}
             node.restart()
             cluster.whole()
             assert versions(cluster).count(__version__) == step + 1

@@ -29,6 +29,7 @@ from pathlib import Path
 from typing import IO, Protocol
 
 from callfs import cli
+from tests.support.releases import REVISIONS
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 PRELOAD_SECONDS = 60.0
@@ -61,6 +62,8 @@ PRELOADED = (
     "twisted.internet.default",
     "twisted.plugins.twisted_core",
 )
+
+_PRELOADED_OF_RELEASES = ("callfs.cli.server", "callfs.daemon.service", "twisted.internet.default")
 
 DIE_WITH_PARENT = ("env", "--default-signal", "setpriv", "--pdeathsig", "KILL")
 """A command prefix that acts as :func:`die_with_parent`, without the cost of forking the large test process."""
@@ -193,10 +196,12 @@ class ForkServer:
     The server, from its first process on; ends with this process at the latest, and all that it forked with it.
 
     :param preloaded: modules that are there when a process begins.
+    :param release: a directory with the code of an earlier release, to use instead of this repository's.
     """
 
-    def __init__(self, preloaded: Sequence[str] = PRELOADED) -> None:
+    def __init__(self, preloaded: Sequence[str] = PRELOADED, release: str | None = None) -> None:
         self._preloaded = preloaded
+        self._release = release
         self._lock = threading.Lock()
         self._started: _Started | None = None
 
@@ -266,8 +271,8 @@ class ForkServer:
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 stderr=errors,
-                cwd=REPOSITORY,
-                env=unmeasured,
+                cwd=self._release or REPOSITORY,  # it is searched first
+                env=unmeasured | ({"PYTHONPATH": f"{self._release}:{REPOSITORY}"} if self._release else {}),
                 pass_fds=[theirs.fileno()],
                 start_new_session=True,
             )
@@ -286,7 +291,7 @@ class ForkServer:
 
 def _for_the_interpreter(environment: Mapping[str, str]) -> dict[str, str]:
     """The variables that may be read before a program runs: all that aren't known to be read only later."""
-    read_later = ("CALLFS_", "PYTEST_", "AWS_", "XDG_", "NOTIFY_SOCKET", "TMPDIR", "BACKUP_", "PATH")
+    read_later = ("CALLFS_", "PYTEST_", "AWS_", "XDG_", "NOTIFY_SOCKET", "TMPDIR", "BACKUP_", "PATH", "PG")
     return {name: value for name, value in environment.items() if not name.startswith(read_later)}
 
 
@@ -296,6 +301,22 @@ def shared_server(preloaded: tuple[str, ...]) -> ForkServer:
     server = ForkServer(preloaded)
     atexit.register(server.close)
     return server
+
+
+_release_servers: dict[str, ForkServer] = {}
+
+
+def _server_for(environment: Mapping[str, str], preloaded: tuple[str, ...]) -> ForkServer | None:
+    """Return the server that can fork a process with an environment, which may select an earlier release."""
+    code = Path(environment.get("PYTHONPATH", ""))
+    if code.name not in {f"callfs-{version}" for version in REVISIONS}:
+        server = shared_server(preloaded)
+        return server if server.understands(environment) else None
+    if code.name not in _release_servers:
+        _release_servers[code.name] = ForkServer(_PRELOADED_OF_RELEASES, str(code))
+        atexit.register(_release_servers[code.name].close)
+    server = _release_servers[code.name]
+    return server if server.understands({**environment, "PYTHONPATH": str(REPOSITORY)}) else None
 
 
 def _split_nsenter(command: Sequence[str]) -> tuple[str | None, Sequence[str]]:
@@ -335,9 +356,9 @@ def begin(
         inward, outward, errors = (
             nothing.fileno() if descriptor is None else descriptor for descriptor in (stdin, stdout, stderr)
         )
-        if forkable and shared_server(preloaded).understands(complete):
+        if forkable and (server := _server_for(complete, preloaded)):
             streams = (inward, outward, errors)
-            return shared_server(preloaded).begin(arguments, streams, folder or Path.cwd(), complete, namespace)
+            return server.begin(arguments, streams, folder or Path.cwd(), complete, namespace)
         return subprocess.Popen(
             command,
             stdin=inward,

@@ -12,15 +12,19 @@ T = TypeVar("T")
 
 _POLL_SECONDS = 0.02
 _MAX_POLL_SECONDS = 0.25
+_COSTLY_POLL_SECONDS = 0.5
 
 
-def eventually(probe: Callable[[], T], *, within_seconds: float = 10.0, what: str = "the condition") -> T:
+def eventually(
+    probe: Callable[[], T], *, within_seconds: float = 10.0, what: str = "the condition", is_costly: bool = False
+) -> T:
     """
     Ask again and again until the answer is true.
 
     :param probe: the question; its first true answer ends the waiting.
     :param within_seconds: how long at most, without the time in which the machine was busy with something else.
     :param what: how a failure names the thing waited for.
+    :param is_costly: whether to ask only twice a second, as for a node's status. The answer must stay true.
     :return: the true answer.
     :raises AssertionError: it never came.
     """
@@ -32,7 +36,8 @@ def eventually(probe: Callable[[], T], *, within_seconds: float = 10.0, what: st
         if seconds_since(began) > within_seconds:
             raise AssertionError(f"{what} didn't come within {within_seconds} s; the last answer was {answer!r}")
         # Many probes are requests to a daemon. Back off, so that a long wait does not keep a core busy.
-        time.sleep(min(max(_POLL_SECONDS, (time.monotonic() - began) / 20), _MAX_POLL_SECONDS))
+        pause = min(max(_POLL_SECONDS, (time.monotonic() - began) / 20), _MAX_POLL_SECONDS)
+        time.sleep(_COSTLY_POLL_SECONDS if is_costly else pause)
 
 
 def eventually_empty(probe: Callable[[], object], *, what: str) -> None:

@@ -43,7 +43,10 @@ def check_both_sides(production, copy):
     for node in (copy, production):
         before = collections(node)
         eventually(
-            lambda node=node, before=before: collections(node) != before, within_seconds=60, what="the janitor"
+            lambda node=node, before=before: collections(node) != before,
+            within_seconds=60,
+            what="the janitor",
+            is_costly=True,
         )
         assert "second database" in run(node, "fsck", 1)
         assert "rewind" not in [each["alarm"] for each in findings(node).values()]
@@ -53,9 +56,16 @@ def check_both_sides(production, copy):
     assert "second database" in run(copy, "fsck --adopt-unclaimed", 1)
     assert "--acknowledge second_database" in str(wait_for(production, "second_database"))
     acknowledge = partial(production.client("carol").request, "DELETE", "/v1/status/alarms/second_database")
-    eventually(lambda: acknowledge().status == 204, within_seconds=60, what="the silence of the copy")
+    eventually(
+        lambda: acknowledge().status == 204, within_seconds=60, what="the silence of the copy", is_costly=True
+    )
     wait_for_end(production, "second_database")
-    eventually(lambda: len(shared & objects(production)) == 1, within_seconds=30, what="the delayed deletion")
+    eventually(
+        lambda: len(shared & objects(production)) == 1,
+        within_seconds=30,
+        what="the delayed deletion",
+        is_costly=True,
+    )
     assert production.client().content("/a") == b"a"
     assert "rewind" not in findings(production.restart())
     assert "store_rewound" not in production.log_text()
@@ -108,9 +118,9 @@ def test_an_idle_original_notices_a_copy_with_the_same_settings(start_daemon, di
         parts = conninfo_to_dict(server.dsn())
         name = parts.pop("dbname")
         settings = diskless | {"metadata_store": {"type": "postgres", "dsn": make_conninfo(**parts)}}
-        production = start_daemon(settings, launcher=("env", f"PGDATABASE={name}", *EAGER))
+        production = start_daemon(settings, launcher=EAGER, environment={"PGDATABASE": name})
         dump(server)
-        copy = start_daemon(settings, launcher=("env", "PGDATABASE=staging", *EAGER))
+        copy = start_daemon(settings, launcher=EAGER, environment={"PGDATABASE": "staging"})
         assert str(copy.port) in str(wait_for(production, "second_database"))
 
 

@@ -17,7 +17,7 @@ def old_code(tmp_path_factory, needs_tools):
 
 
 def install(node, code):
-    node.fresh, node.environment = bool(code), {"PYTHONPATH": str(code)} if code else {}
+    node.environment = {"PYTHONPATH": str(code)} if code else {}
     return node
 
 
