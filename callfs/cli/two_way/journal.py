@@ -138,7 +138,7 @@ class Journal:
         paths = self._with_content(digests, state.base if stale else state.trees.differences())
         if not paths:
             return
-        moved = identities(state.local.values())
+        moved = identities(each for each in state.local.values() if each.digest in digests)
         removed = removed | {each.digest for each in overwritten if not is_edit(each, UNMEASURED, moved)}
         self._keep_last_copies(
             [path for path in paths if state.base[path].digest in removed],

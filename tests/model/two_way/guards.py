@@ -23,36 +23,38 @@ class Guard(NamedTuple):
 
 GUARDS = {
     "an upload replaces only the listed version": Guard(
-        "server", "if_match=operation.etag or None,\n            sha256", "if_match=None,\n            sha256", 34
+        "server", "if_match=operation.etag or None,\n            sha256", "if_match=None,\n            sha256", 21
     ),
-    "a new file replaces none": Guard("server", "overwrite=bool(operation.old)", "overwrite=True", 128),
-    "an upload has the scanned content": Guard("server", "sha256=operation.new", "sha256=None", 718),
-    "a download has the listed content": Guard("server", "if entry.etag != operation.etag:", "if False:", 54),
+    "a new file replaces none": Guard("server", "overwrite=bool(operation.old)", "overwrite=True", 44),
+    "an upload has the scanned content": Guard("server", "sha256=operation.new", "sha256=None", 851),
+    "a download has the listed content": Guard("server", "if entry.etag != operation.etag:", "if False:", 13),
     "a deletion removes only the listed version": Guard(
-        "server", "remove(path, if_match=operation.etag or None", "remove(path, if_match=None", 21
+        "server", "remove(path, if_match=operation.etag or None", "remove(path, if_match=None", 150
     ),
-    "a deleted directory is not a file": Guard("server", '("/" if operation.old == DIRECTORY else "")', '""', 614),
+    "a deleted directory is not a file": Guard("server", '("/" if operation.old == DIRECTORY else "")', '""', 150),
     "a move takes only the listed version": Guard(
         "server",
         "if_match=operation.etag or None,\n            if_readable",
         "if_match=None,\n            if_readable",
-        65,
+        1064,
     ),
     "a deleted entry is readable": Guard(
-        "server", "or None, if_readable=True)", "or None, if_readable=False)", 332
+        "server", "or None, if_readable=True)", "or None, if_readable=False)", 1262
     ),
-    "a moved entry is readable": Guard("server", "if_readable=True,\n", "if_readable=False,\n", 296),
+    "a moved entry is readable": Guard(
+        "server", "if_readable=True,\n", "if_readable=False,\n", world=scenarios.PrivateBeforeMove
+    ),
     "a revoked root stops the sync": Guard(
-        "listing", "self._server.check_root()  # the feed", "pass  # the feed", 55
+        "listing", "self._server.check_root()  # the feed", "pass  # the feed", 99
     ),
     "a restore stops the sync": Guard(
-        "listing", 'settings.put("cursor", _REFUSED)', 'settings.put("cursor", None); continue', 110
+        "listing", 'settings.put("cursor", _REFUSED)', 'settings.put("cursor", None); continue', 115
     ),
     "a listing is repeated for concurrent changes": Guard(
         "listing",
         "self._keep_failed()\n            self._read_feed()",
         "self._read_feed()\n            self._keep_failed()",
-        8,
+        0,
     ),
     "the cursor covers the listing": Guard(
         "listing", " or self._epoch not in (None, page.epoch)", "", world=scenarios.RestoreAfterListing
@@ -61,31 +63,35 @@ GUARDS = {
         "journal",
         "return operation.is_done or listed",
         "return operation.result or operation.is_done or listed",
-        759,
+        987,
     ),
-    "a displaced file is examined": Guard("journal", "if digest == operation.new or (", "if True or (", 204),
-    "the last copy survives a concurrent rename": Guard("engine", "self._journal.settle_scan()", "pass", 312),
-    "the last copy survives concurrent deletions": Guard("journal", "removed.add(operation.old)", "pass", 3411),
+    "a displaced file is examined": Guard("journal", "if digest == operation.new or (", "if True or (", 44),
+    "the last copy survives a concurrent rename": Guard(
+        "engine", "self._journal.settle_scan()", "pass", world=scenarios.RenameBeforeDeletion
+    ),
+    "the last copy survives concurrent deletions": Guard("journal", "removed.add(operation.old)", "pass", 1413),
     "operations are recorded first": Guard(
         "executor",
         "state.pending.put(each.path, each)\n            state.commit()",
         "state.pending.put(each.path, each)",
-        1579,
+        780,
     ),
-    "the disk is flushed before the base": Guard("state", "            self._flush()\n", "", 33),
+    "the disk is flushed before the base": Guard("state", "            self._flush()\n", "", 20),
     "an unreadable entry is unknown": Guard(
-        "engine", "Subtrees((*self._unsynced, *self._executor", "Subtrees((*self._executor", 402
+        "engine", "Subtrees((*self._unsynced, *self._executor", "Subtrees((*self._executor", 230
     ),
     "the last copy survives deletions on both sides": Guard(
-        "planning.copies", "if not (leaving and removable):", "if True:", 503
+        "planning.copies", "if not (leaving and removable):", "if True:", 532
     ),
     "a reused inode is another directory": Guard(
-        "scan", "identity = self._disk.identify(path, found)\n", "identity = found.inode\n"
+        "scan", "identity = self._disk.identify(path, found)\n", "identity = found.inode\n", 283
     ),
     "an equal file is another file": Guard(
-        "scan", "identity=self._disk.identify(path, found))", "identity=found.size)"
+        "scan", "identity=self._disk.identify(path, found))", "identity=found.size)", 31
     ),
-    "litter goes with its directory": Guard("planning.planner", "return is_litter(path) and", "return False and"),
+    "litter goes with its directory": Guard(
+        "planning.planner", "return is_litter(path) and", "return False and", 581
+    ),
     "a renamed directory is moved whole": Guard(
         "journal", "renames.put(old, new)", "pass", world=scenarios.RenamedElsewhere
     ),
@@ -93,7 +99,8 @@ GUARDS = {
         "journal",
         "return operation.identity in identities([found])",
         "return False",
-        world=scenarios.RenamedElsewhere,
+        16,
+        world=scenarios.RespelledElsewhere,
     ),
     "the server's new spelling is a rename": Guard(
         "planning.planner", "renames.setdefault(local, remote)", "pass", world=scenarios.RespelledElsewhere
@@ -117,12 +124,12 @@ GUARDS = {
         "planning.copies", " and base.identity not in moved", "", world=scenarios.EqualFilesMovedAndRewritten
     ),
     "a private entry is withheld": Guard("privacy", "withheld.add(path)", "pass", 1),
-    "new files are held": Guard("planning.holds", "return bool(withheld) and any(", "return False and any(", 1399),
+    "new files are held": Guard("planning.holds", "return bool(withheld) and any(", "return False and any(", 153),
     "new files are held after a move": Guard(
-        "planning.holds", "or (has_withheld_changed and", "or (False and", 1224
+        "planning.holds", "or (has_withheld_changed and", "or (False and", 697
     ),
     "new files are held after a held one changes": Guard(
-        "planning.holds", "or _has_held_changed(trees, held, unknown)", "", 3771
+        "planning.holds", "or _has_held_changed(trees, held, unknown)", "", 2726
     ),
     "a hold outlasts a disturbed scan": Guard(
         "engine", "(not state.stale and scanned.is_complete())", "True", world=scenarios.RenameDuringScan

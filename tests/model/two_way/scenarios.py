@@ -45,6 +45,29 @@ class _Story(MemoryWorld):
 
         laptop.step = laptop.disk._step = interrupted
 
+    def before_write(self, laptop, event):
+        """Call a function before the laptop's next change to either side."""
+        step, waiting = laptop.step, [event]
+
+        def interrupted(path, is_change=False, is_write=False):
+            if is_write and waiting:
+                self.changes += 1
+                waiting.pop()()
+            step(path, is_change, is_write)
+
+        laptop.step = laptop.disk._step = interrupted
+
+    def crash_later(self, laptop):
+        """Kill the laptop after as many steps as the seed says."""
+        step, crash_at = laptop.step, self.steps + self.seed
+
+        def crashing(path, is_change=False, is_write=False):
+            step(path, is_change, is_write)
+            if self.steps == crash_at:
+                laptop.kill()
+
+        laptop.step = laptop.disk._step = crashing
+
 
 class RestoreAfterListing(_Story):
     """The server returns to a state between the cursor and the listing that follows it."""
@@ -67,8 +90,28 @@ class RenameDuringScan(_Story):
         self.interrupt(laptop, ("a", lambda: laptop.place.rename("a", "b")))
 
 
+class PrivateBeforeMove(_Story):
+    """Another user's file becomes private just before the laptop moves it."""
+
+    def tell(self, laptop):
+        self.server.write("b", b"Bob's", user="bob")
+        laptop.advance()
+        laptop.place.rename("b", "c")
+        self.before_write(laptop, lambda: self.server.change("b", is_private=True))
+
+
+class RenameBeforeDeletion(_Story):
+    """The user renames a file over an equal one just before the sync deletes that."""
+
+    def tell(self, laptop):
+        self.server.write("b", self.server.nodes["a"].content)
+        laptop.advance()
+        self.server.remove("a")
+        self.before_write(laptop, lambda: laptop.place.rename("b", "a"))
+
+
 class RenamedElsewhere(_Story):
-    """The server swaps two directories that have an excluded file and an edit. The seed says when to crash."""
+    """The server swaps two directories that have an excluded file and an edit."""
 
     def tell(self, laptop):
         for name in "bc":
@@ -81,14 +124,7 @@ class RenamedElsewhere(_Story):
         for source, target in ("bd", "cb", "dc"):
             self.server.rename(source, target)
         self.expected = self.server.entries() | {"c/file": b"edited", f"c/{EXCLUDED_NAME}": b"excluded"}
-        step, crash_at = laptop.step, self.steps + self.seed
-
-        def crashing(path, is_change=False, is_write=False):
-            step(path, is_change, is_write)
-            if self.steps == crash_at:
-                laptop.kill()
-
-        laptop.step = laptop.disk._step = crashing
+        self.crash_later(laptop)
 
 
 class RespelledElsewhere(_Story):
@@ -98,9 +134,11 @@ class RespelledElsewhere(_Story):
 
     def tell(self, laptop):
         laptop.disk.edit("a", b"edited")
+        laptop.disk.sync_all()
         self.protected.clear()
         self.server.rename("a", "A")
         self.expected = {"A": b"edited"}
+        self.crash_later(laptop)
 
 
 class RespelledHere(RespelledElsewhere):
@@ -132,7 +170,7 @@ class EqualFilesEditedDuringPass(EqualFilesEdited):
     """The server's edit comes after the plan."""
 
     def edit_on_server(self, laptop):
-        self.interrupt(laptop, *[("b", lambda: None)] * 2, ("b", lambda: self.server.write("c", b"there")))
+        self.before_write(laptop, lambda: self.server.write("c", b"there"))
 
 
 class EqualFilesEditedWithoutRoom(EqualFilesEdited):

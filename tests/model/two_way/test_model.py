@@ -10,7 +10,7 @@ from tests.model.seeds import chosen_seeds
 from tests.model.two_way.guards import GUARDS, without
 from tests.model.two_way.memory import MemoryWorld
 from tests.model.two_way.real import RealWorld
-from tests.model.two_way.scenarios import RenamedElsewhere
+from tests.model.two_way.scenarios import RenamedElsewhere, RespelledElsewhere
 from tests.model.two_way.world import Violation
 
 __all__ = ["alice", "daemon", "daemon_share", "home", "secure_share", "transport", "worker_share"]
@@ -33,10 +33,11 @@ def test_a_crash_at_each_step(seed):
         MemoryWorld(seed, crash_at=step).run(ticks=8)
 
 
-def test_a_crash_at_each_step_of_a_renamed_directory():
-    (undisturbed := RenamedElsewhere(0)).run()
+@pytest.mark.parametrize("story", [RenamedElsewhere, RespelledElsewhere])
+def test_a_crash_at_each_step_of_a_rename(story):
+    (undisturbed := story(0)).run()
     for step in range(undisturbed.steps):
-        RenamedElsewhere(step).run()
+        story(step).run()
 
 
 @pytest.mark.timeout(600)

@@ -22,7 +22,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
+from functools import cached_property
 
+from callfs.cli.files.local_tree import fold
 from callfs.cli.files.trees import lineage, parent
 from callfs.cli.two_way.planning.copies import last_copies
 from callfs.cli.two_way.planning.litter import is_litter
@@ -200,7 +202,7 @@ class _Planner:
             unknown=Subtrees(limits.unknown | spellings.collisions),
             spellings=spellings.pairs,
             may_move=self._keeps_exclusions,
-            label=self._label,
+            free_name=self._free_name,
         )
         follower.run(renames)
         self._plan.operations += follower.operations
@@ -336,10 +338,7 @@ class _Planner:
         local, remote = trees.local.get(path, NO_LOCAL), trees.remote.get(path, NO_REMOTE)
         was_private = (self._plan.base.get(path) or trees.base.get(path, NO_BASE)).is_private
         if action in (Action.CONFLICT_LOCAL, Action.CONFLICT_REMOTE):
-            taken = (*trees, self._plan.base, self._limits.unknown)
-            target = next(
-                name for name in conflict_names(path, self._label) if all(name not in each for each in taken)
-            )
+            target = self._free_name(path, "conflict")
             if action is Action.CONFLICT_LOCAL and (
                 was_private or remote.is_private or self._limits.withheld.covers(path)
             ):
@@ -361,6 +360,21 @@ class _Planner:
             for litter in self._litter.get(path, ()):
                 etag = trees.remote.get(litter, NO_REMOTE).etag
                 self._plan.operations.append(Operation(action, litter, old=EMPTY, etag=etag))
+
+    def _free_name(self, path: str, reason: str) -> str:
+        """Return an unused name beside a path."""
+        taken = (*self._trees, self._plan.base, self._limits.unknown)
+        return next(
+            name
+            for name in conflict_names(path, self._label, reason)
+            if all(name not in each for each in taken) and fold(name) not in self._folded_names
+        )
+
+    @cached_property
+    def _folded_names(self) -> set[str]:
+        """The names like those of :meth:`_free_name` that the disk would not allow in another spelling."""
+        paths = (*self._trees.local, *self._trees.remote) if self._limits.ignores_case else ()
+        return {fold(path) for path in paths if "(" in path}
 
     def _has_directory(self, path: str, *, on_server: bool) -> bool:
         return not path or self._trees.digests(path)[2 if on_server else 1] == DIRECTORY
@@ -388,6 +402,9 @@ class _Planner:
         ready = with_file_moves(self._trees, ready, Subtrees(self._limits.unmovable | self._limits.withheld))
         if any(self._makes_room(each, bool(put_off)) for each in ready):  # the next round may recognize more moves
             ready = [each for each in ready if each.action not in DELETIONS or self._makes_room(each, True)]
+        if any(each.moves_base and each.action is Action.MOVE_LOCAL for each in ready):
+            # A new file may have come out of that directory, so that the next round can move it instead.
+            ready = [each for each in ready if each.action is not Action.DOWNLOAD or each.old]
         self._plan.operations = [
             *(each for each in ready if each.action in MKDIRS),
             *(each for each in ready if each.action not in MKDIRS and each.action not in DELETIONS),

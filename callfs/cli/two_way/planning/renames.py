@@ -22,7 +22,6 @@ from callfs.cli.two_way.planning.values import (
     Operation,
     Subtrees,
     Trees,
-    conflict_names,
     is_same_entry,
 )
 
@@ -76,6 +75,7 @@ class Follower:
     :ivar unknown: the paths at which a rename has to wait.
     :ivar spellings: the local path that occupies a path of the server under another spelling.
     :ivar may_move: returns whether the excluded entries in a directory would still be excluded at another path.
+    :ivar free_name: returns an unused name beside a path, which contains a reason.
     :ivar remaining: the renames that stay valid.
     :ivar moving: the paths at which nothing else may happen in this round.
     """
@@ -85,7 +85,7 @@ class Follower:
     unknown: Subtrees
     spellings: Mapping[str, str]
     may_move: Callable[[str, str], bool]
-    label: str
+    free_name: Callable[[str, str], str]
     operations: list[Operation] = field(default_factory=list)
     remaining: dict[str, str] = field(default_factory=dict)
     moving: Subtrees = field(default_factory=Subtrees)
@@ -140,8 +140,7 @@ class Follower:
 
     def _name_aside(self, path: str, sources: Subtrees) -> str:
         """Return a free name. It lasts only if the server has deleted the entry, and something in it stays."""
-        names = conflict_names(path, self.label, "moving" if path in sources else "conflict")
-        return next(name for name in names if not any(name in tree for tree in self.trees))
+        return self.free_name(path, "moving" if path in sources else "conflict")
 
     def _move(self, source: str, target: str) -> None:
         entry = self.trees.local[source]

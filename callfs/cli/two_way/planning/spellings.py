@@ -29,7 +29,9 @@ def find_spellings(trees: Trees, paths: Iterable[str], excluded: Subtrees) -> Sp
 
     :param paths: the paths that differ. The disk has only one spelling, so the other is missing there.
     """
-    missing = [path for path in paths if path in trees.remote and path not in trees.local]
+    missing = [
+        path for path in paths if path in trees.remote and not (path in trees.local or excluded.covers(path))
+    ]
     groups: dict[tuple[str, str], set[str]] = {_key(path): set() for path in missing}
     directories = {directory for directory, _ in groups}
     for path in chain(trees.local, trees.remote) if groups else ():
