@@ -158,7 +158,7 @@ def test_the_first_format_stays_readable(tmp_path):
         assert {f"{kind}-local", f"{kind}-remote", "upload", "download", "compare"} <= set(Action)
 
 
-@pytest.mark.slow
+@pytest.mark.tools
 def test_version_0_6_0_and_this_one_can_take_turns(laptop, remote, tmp_path):
     released = ["env", "-C", str(extract_release(tmp_path, "0.6.0"))]  # "python -m" prefers that directory
     laptop.create("d/file", "d/.DS_Store", "renamed")
