@@ -63,7 +63,7 @@ class Background:
 
     def assign(self, operations: Iterable[Operation]) -> None:
         """Replace the queue with the transfers of the latest plan."""
-        operations = sorted(operations, key=lambda each: -each.size)
+        operations = sorted(operations, key=lambda each: (each.size, each.path), reverse=True)
         paths = self.running.union(each.path for each in operations)
         self._failures = {path: each for path, each in self._failures.items() if path in paths}
         self._queue = list(filter(self._is_due, operations))

@@ -60,12 +60,13 @@ class Brake:
     """
 
     def __init__(
-        self, state: State, server: Server, trash: Trash, seconds: Callable[[], float], *, asks: bool
+        self, state: State, server: Server, trash: Trash, seconds: Callable[[], float], *, jobs: int, asks: bool
     ) -> None:
         self._state = state
         self._server = server
         self._trash = trash
         self._seconds = seconds
+        self._jobs = jobs
         self._asks = asks
         self._is_approved = False
         self._is_answered = False
@@ -174,7 +175,7 @@ class Brake:
         created = self._state.created if self._asks else ()
         paths = (each.path for each in operations if each.action.is_remote and each.old and each.path in created)
         directories = sorted(set(map(parent, paths)) - self._histories.keys())
-        found = run_all(partial(kept_history, self._server), directories)
+        found = run_all(partial(kept_history, self._server), directories, jobs=self._jobs)
         self._histories.update(zip(directories, found, strict=True))
 
     def _counted(self, side: str) -> set[str]:

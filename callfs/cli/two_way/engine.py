@@ -105,7 +105,7 @@ class Pass:
         self._background = background
         on_added = observer.trashed if resolution else lambda *_: None
         self._trash = Trash(disk, state, on_added=on_added, on_freed=observer.freed)
-        self._brake = Brake(state, context.server, self._trash, context.seconds, asks=context.asks)
+        self._brake = Brake(state, context.server, self._trash, context.seconds, jobs=context.jobs, asks=context.asks)
         self._journal = Journal(state, disk, self._trash, self._report_conflict)
         self._listing = Listing(state, context.server, self._journal.observe, context.jobs)
         self._executor = Executor(
@@ -140,7 +140,7 @@ class Pass:
 
         :raises callfs.cli.two_way.halts.Halt: the user must decide how to go on.
         """
-        self._settle_local(self._state.pending.keys() - self._running)
+        self._settle_local(sorted(self._state.pending.keys() - self._running))
         if not any(self._run_round() for _ in range(_MAX_ROUNDS)):
             self._unsynced[""] = ContentChanged("files kept changing, so some are not synced yet")
         self.questions = self._brake.finish(is_complete=not self._background)

@@ -113,7 +113,7 @@ class _Walk:
     def read_some(self, previous: Scan, changed: set[str]) -> bool:
         """Read some entries with their descendants, and those that have failed. Return false if that cannot do."""
         entries, result = self._entries, self.result
-        nested = (path for path in previous.excluded if path.endswith(f"/{STATE}"))
+        nested = sorted(path for path in previous.excluded if path.endswith(f"/{STATE}"))
         changed = changed.union(previous.errors, (parent(path) for path in nested if self._has_sync(parent(path))))
         roots, names = Subtrees(changed), defaultdict[str, set[str]](set)
         for path in changed:

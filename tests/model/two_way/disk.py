@@ -10,7 +10,7 @@ from typing import NamedTuple
 from callfs.cli.files.trees import join, parent
 from callfs.cli.two_way.disk import INCOMING, STAGED, STATE
 from callfs.cli.two_way.planning.values import DIRECTORY, UNMEASURED, LocalEntry, weak_identity
-from tests.model.two_way.server import is_within, sha256
+from tests.model.two_way.server import is_within, sha256, size_of
 
 
 class File(NamedTuple):
@@ -232,7 +232,7 @@ class MemoryDisk:
         self._take(path)
 
     def space(self):
-        return 10**6, 10**6
+        return 10**9, 10**9
 
     def _changed(self, path):
         self._is_noted = True
@@ -250,7 +250,7 @@ class MemoryDisk:
 
 def _entry(file):
     digest = DIRECTORY if file.content is None else UNMEASURED
-    return LocalEntry(digest, file.inode, file.is_private, 1, file.mtime, file.ctime)
+    return LocalEntry(digest, file.inode, file.is_private, size_of(file.content), file.mtime, file.ctime)
 
 
 class MemoryStore:

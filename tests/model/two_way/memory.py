@@ -123,13 +123,48 @@ class _Desktop:
         self._disk.sync_all()
 
 
+class WatchedDisk(MemoryDisk):
+    def __init__(self, laptop):
+        super().__init__(laptop.step)
+        self._laptop = laptop
+        self.paths = defaultdict(set)
+        """The paths that each entry has had, by its birth."""
+
+    def create(self, path, content, is_private=False, origin=None):
+        super().create(path, content, is_private, origin)
+        self.paths[self._table(path)[path].birth].add(path)
+
+    def _put(self, path, taken):
+        super()._put(path, taken)
+        for suffix, file in taken.items():
+            self.paths[file.birth].add(path + suffix)
+
+    def list(self, path):
+        if not path:
+            self._laptop.changes_before_scan = self._laptop.world.changes
+            self._laptop.is_scan_current = True
+        return super().list(path)
+
+    def _touch(self, *paths):
+        super()._touch(*paths)
+        self._laptop.is_scan_current = False
+
+    def rename(self, source, target):
+        # A sync cannot know of a restore that happens between its last look and its next step.
+        if target.startswith(TRASH) and self._laptop.is_behind:
+            self._laptop.world.may_be_trashed.add(self.state_files[source].content)
+        super().rename(source, target)
+
+
 class MemoryLaptop(Laptop):
     """:ivar is_behind: whether the server was restored after this laptop last read the feed."""
+
+    disk_type = WatchedDisk
 
     def __init__(self, world, name, user):
         super().__init__(world, name)
         self.user = user
-        self.disk = _WatchedDisk(self)
+        self.disk = self.disk_type(self)
         self.synced = {}
         """The ID of the server's file for each path in the base."""
         self.place = _Desktop(self)
@@ -234,39 +269,6 @@ class MemoryLaptop(Laptop):
                     self.disk.set_origin(path, file, None)
 
 
-class _WatchedDisk(MemoryDisk):
-    def __init__(self, laptop):
-        super().__init__(laptop.step)
-        self._laptop = laptop
-        self.paths = defaultdict(set)
-        """The paths that each entry has had, by its birth."""
-
-    def create(self, path, content, is_private=False, origin=None):
-        super().create(path, content, is_private, origin)
-        self.paths[self._table(path)[path].birth].add(path)
-
-    def _put(self, path, taken):
-        super()._put(path, taken)
-        for suffix, file in taken.items():
-            self.paths[file.birth].add(path + suffix)
-
-    def list(self, path):
-        if not path:
-            self._laptop.changes_before_scan = self._laptop.world.changes
-            self._laptop.is_scan_current = True
-        return super().list(path)
-
-    def _touch(self, *paths):
-        super()._touch(*paths)
-        self._laptop.is_scan_current = False
-
-    def rename(self, source, target):
-        # A sync cannot know of a restore that happens between its last look and its next step.
-        if target.startswith(TRASH) and self._laptop.is_behind:
-            self._laptop.world.may_be_trashed.add(self.state_files[source].content)
-        super().rename(source, target)
-
-
 class MemoryWorld(World):
     """
     :ivar secrets: the content that must stay private, each with the ID of the file that it was written to.
@@ -274,6 +276,7 @@ class MemoryWorld(World):
     """
 
     rare_names = (EXCLUDED_NAME, REFUSED_NAME)
+    laptop_type = MemoryLaptop
 
     def __init__(self, seed, crash_at=None):
         super().__init__(seed, crash_at)
@@ -284,7 +287,7 @@ class MemoryWorld(World):
         self.server = MemoryServer(is_shared=random.random() < 0.7)
         self.server_place = _Browser(self)
         users = ("alice", "alice", self.server.users[-1])
-        self.laptops = [MemoryLaptop(self, name, user) for name, user in zip("ABC", users, strict=True)]
+        self.laptops = [self.laptop_type(self, name, user) for name, user in zip("ABC", users, strict=True)]
         for laptop in self.laptops:
             laptop.disk.has_births = random.random() < 0.85
             laptop.disk.ignores_case = random.random() < (0.7 if self.theme == "spelling" else 0.1)

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from callfs import client as api
 from callfs.cli.files.trees import lineage, parent
+from callfs.cli.two_way.background import MIN_BYTES
 
 ROOT = "/r"
 REFUSED_NAME = "bad"
@@ -22,6 +23,11 @@ _TIME = datetime(2027, 1, 1, tzinfo=UTC)
 @cache
 def sha256(content):
     return hashlib.sha256(content).digest()
+
+
+def size_of(content):
+    """Return the size that a file stands for. One in three is large."""
+    return MIN_BYTES if content and content[-1] % 3 == 0 else 1
 
 
 def is_within(path, directory):
@@ -60,7 +66,7 @@ class Entry(NamedTuple):
     owner: str
     etag: str | None
     sha256: bytes | None
-    size: int = 1
+    size: int
     is_lost: bool = False
 
 
@@ -226,7 +232,7 @@ class MemoryClient:
     def _entry(self, path, node):
         has_digest = node.content is not None and node.has_checksum and self._server.may_read(self._user, path)
         digest = sha256(node.content) if has_digest else None
-        return Entry(f"{ROOT}/{path}", node.content is None, node.is_private, node.owner, node.etag, digest)
+        return Entry(f"{ROOT}/{path}", node.content is None, node.is_private, node.owner, node.etag, digest, size_of(node.content))
 
     def access(self, absolute, links=True):
         path, _ = self._readable(absolute)
@@ -242,7 +248,14 @@ class MemoryClient:
         )
 
     def me(self):
-        return SimpleNamespace(path="/")
+        return SimpleNamespace(path="/", user=self._user, key_id=None)
+
+    def policy(self, absolute):
+        self._readable(absolute)
+        return SimpleNamespace(effective_history={"keep": 3600, "overwrites": True})
+
+    def history(self, absolute, recursive):
+        return []
 
     def _sharing(self, directory):
         return None

@@ -11,19 +11,21 @@ from tests.model.two_way.guards import GUARDS, without
 from tests.model.two_way.memory import MemoryWorld
 from tests.model.two_way.real import RealWorld
 from tests.model.two_way.scenarios import RenamedElsewhere, RespelledElsewhere
+from tests.model.two_way.watching import WatchingWorld
 from tests.model.two_way.world import Violation
 
 __all__ = ["alice", "daemon", "daemon_share", "home", "secure_share", "transport", "worker_share"]
 
-_SEEDS = chosen_seeds(range(300))
+_SEEDS = chosen_seeds(range(200))
 _SEEDS_PER_TEST = 300
 _MAX_SEARCH = 5000
 
 
+@pytest.mark.parametrize("world", [MemoryWorld, WatchingWorld])
 @pytest.mark.parametrize("first", range(0, len(_SEEDS), _SEEDS_PER_TEST))
-def test_the_rules_hold(first):
+def test_the_rules_hold(first, world):
     for seed in _SEEDS[first : first + _SEEDS_PER_TEST]:
-        MemoryWorld(seed).run()
+        world(seed).run()
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.full) for seed in range(1, 20))])

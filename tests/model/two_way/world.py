@@ -173,20 +173,23 @@ class Laptop:
             asks=False,
         )
         try:
-            with self.load_state(resolution) as state:
-                sync = Pass(context, state, resolution)
-                sync.run()
+            self.outcome = self.run_pass(context, resolution)
         except (Killed, CallFSError, OSError) as error:
             self.outcome = error
             if world.is_calm and not isinstance(error, Halt | Killed):
                 raise
-        else:
-            self.outcome = sync.errors
         finally:
             self.is_running = False
         world.log(self.name, "ends", self.outcome)
         if self.outcome == {} and self.changes_before_scan == world.changes:
             world.check_equal(self)
+
+    def run_pass(self, context, resolution):
+        """Return the errors by path."""
+        with self.load_state(resolution) as state:
+            sync = Pass(context, state, resolution)
+            sync.run()
+        return sync.errors
 
 
 class World:
