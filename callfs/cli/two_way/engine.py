@@ -25,7 +25,6 @@ from callfs.cli.two_way.planning.preview import preview
 from callfs.cli.two_way.planning.values import (
     DIRECTORY,
     NO_BASE,
-    NO_REMOTE,
     Action,
     BaseEntry,
     Operation,
@@ -105,7 +104,9 @@ class Pass:
         self._background = background
         on_added = observer.trashed if resolution else lambda *_: None
         self._trash = Trash(disk, state, on_added=on_added, on_freed=observer.freed)
-        self._brake = Brake(state, context.server, self._trash, context.seconds, jobs=context.jobs, asks=context.asks)
+        self._brake = Brake(
+            state, context.server, self._trash, context.seconds, jobs=context.jobs, asks=context.asks
+        )
         self._journal = Journal(state, disk, self._trash, self._report_conflict)
         self._listing = Listing(state, context.server, self._journal.observe, context.jobs)
         self._executor = Executor(
@@ -144,6 +145,8 @@ class Pass:
         if not any(self._run_round() for _ in range(_MAX_ROUNDS)):
             self._unsynced[""] = ContentChanged("files kept changing, so some are not synced yet")
         self.questions = self._brake.finish(is_complete=not self._background)
+        if not (self.errors or self.questions or self._background):
+            self._state.unsent.replace({})
         self._state.commit()
 
     def advance(self) -> bool:
@@ -267,7 +270,9 @@ class Pass:
         self._resolve(resolution)
         self._listing.refresh()
         if resolution is Resolution.SERVER:
-            state.unsent.replace(dict.fromkeys(_only_local(state), True))
+            kept = {entry.digest for entry in state.remote.values() if not entry.is_lost}
+            for digest in {entry.digest for entry in state.local.values()} - kept:
+                state.unsent.put(digest.hex(), True)
         excluded = Subtrees((*scanned.excluded, *_excluded_on_server(state, context.excludes)))
         self._unsynced = scanned.errors | self._listing.errors
 
@@ -324,13 +329,6 @@ class Pass:
 def _urgency(operation: Operation) -> int:
     """Return a key that sorts transfers by their order of magnitude, after the directories that they need."""
     return -1 if operation.action in MKDIRS else (operation.size // MIN_BYTES).bit_length()
-
-
-def _only_local(state: State) -> Iterator[str]:
-    """Yield the local files whose content the server does not have at their path."""
-    for path, entry in state.local.items():
-        if is_file(entry.digest) and entry.digest != state.remote.get(path, NO_REMOTE).digest:
-            yield path
 
 
 def _excluded_on_server(state: State, excludes: Excludes) -> Iterator[str]:

@@ -279,7 +279,7 @@ class Journal:
         if digest == operation.new or (is_expected and not disk.is_being_written(staged)):
             for identity in identities([self._entry(staged)]):
                 state.displaced_files.put(str(identity), True)
-            self._trash.add(staged, path, now)
+            self._trash.add(staged, path, digest, now)
             return
         # The user has changed the file since it was checked.
         is_private = operation.readers == PRIVATE or state.base.get(path, NO_BASE).is_private

@@ -155,7 +155,7 @@ class State:
     :ivar sent: the latest deletions and overwrites on the server, also those that the brake does not count.
     :ivar created: when this sync created an entry on the server, for a day.
     :ivar received: the files of the unconfirmed mass changes from the server, and whether each was displaced yet.
-    :ivar unsent: the local files whose content ``--resolve server`` gives up, and that the server may lack.
+    :ivar unsent: the hexadecimal digests of the content that ``--resolve server`` gives up, and the server lacks.
     :ivar trashed: the files in the local trash, by their location.
     """
 

@@ -52,13 +52,12 @@ class Trash:
         self._unthinned: set[str] = set()
         self._on_freed = on_freed
 
-    def add(self, source: str, path: str, now: float) -> None:
+    def add(self, source: str, path: str, digest: bytes, now: float) -> None:
         """Keep a displaced file that was at a path."""
         state, entry = self._state, self._disk.status(source)
         location = move_to_trash(self._disk, source, path, now)
-        is_uploaded = not (path in state.unsent or is_litter(path))
+        is_uploaded = not (digest.hex() in state.unsent or is_litter(path))
         is_pinned = path in state.received and not state.received[path]
-        state.unsent.put(path, None)
         if is_pinned:
             state.received.put(path, True)
         if entry is not None:

@@ -222,7 +222,7 @@ class MemoryDisk:
         path = self.spelled(path)
         if (self._get(path) or _fail(errno.ENOENT)).content is not None:
             _fail(errno.ENOTDIR)
-        if any(each.startswith(f"{path}/") for each in self.files):
+        if any(each.startswith(f"{path}/") for each in self._table(path)):
             _fail(errno.ENOTEMPTY)
         self._take(path)
         self._changed(path)

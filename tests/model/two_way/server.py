@@ -232,7 +232,15 @@ class MemoryClient:
     def _entry(self, path, node):
         has_digest = node.content is not None and node.has_checksum and self._server.may_read(self._user, path)
         digest = sha256(node.content) if has_digest else None
-        return Entry(f"{ROOT}/{path}", node.content is None, node.is_private, node.owner, node.etag, digest, size_of(node.content))
+        return Entry(
+            f"{ROOT}/{path}",
+            node.content is None,
+            node.is_private,
+            node.owner,
+            node.etag,
+            digest,
+            size_of(node.content),
+        )
 
     def access(self, absolute, links=True):
         path, _ = self._readable(absolute)
