@@ -178,7 +178,8 @@ class Monitor:
         for key in told if self._questions is not None else ():
             if key.startswith(_FAILING) and key not in self._causes:
                 rest = "; other errors remain, which 'callfs sync --status' shows" if self._causes else ""
-                return key, "recovered", f"the error has ended, and the sync works again{rest}"
+                subject = "the sync works again" if key == _OUTAGE else "the error of some entries has ended"
+                return key, "recovered", subject + rest
         return None
 
     def _deliver(self, notifier: Notifier) -> None:
