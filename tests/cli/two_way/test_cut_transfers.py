@@ -17,7 +17,7 @@ SIZE = 5 * MIB
 
 @pytest.fixture
 def link(daemon, laptop, stack, monkeypatch):
-    """A link to the server. ``progress`` cuts it after every 2 MiB, and then calls ``after_cut``."""
+    """A link to the server. ``progress`` cuts it after every 2 MiB, between ``before_cut`` and ``after_cut``."""
     skip_delays(monkeypatch)
     switch = TcpSwitch(daemon.port)
     stack.callback(switch.down)
@@ -29,12 +29,13 @@ def link(daemon, laptop, stack, monkeypatch):
         link.since_cut += count if 0 < count < MIB else 0  # larger steps are corrections
         if link.since_cut >= 2 * MIB:
             eventually(lambda: switch.passed_bytes - link.start >= MIB, what="the data has passed")
+            link.before_cut()
             switch.down()
             link.cuts, link.since_cut, link.start = link.cuts + 1, 0, switch.passed_bytes
             assert link.cuts < 10, "the transfer keeps starting over"
             link.after_cut()
 
-    link.progress = progress
+    link.progress, link.before_cut = progress, lambda: None
     laptop.environment["CALLFS_CLIENT_URL"] = link.url
     monkeypatch.setattr(ProgressMeter, "add_bytes", lambda _, count: progress(count))
     monkeypatch.setenv("XDG_CACHE_HOME", laptop.environment["XDG_CACHE_HOME"])
@@ -75,16 +76,28 @@ def test_an_upload_is_not_resumed_without_a_new_condition(link, laptop, remote):
     assert remote.read("file") == "theirs"
 
 
-def test_passes_continue_an_upload(link, laptop, remote):
+def test_passes_continue_an_upload(daemon, link, laptop, remote):
     laptop.create("file")
     laptop.agree()
     (laptop / "file").write_bytes(content := os.urandom(SIZE))
     link.after_cut = lambda: None
-    for _ in range(2):  # one request, and then the start of a resumable upload
-        laptop.sync(status=6)
-        link.switch.up()
-    (upload,) = [each for each in remote.client.uploads() if each.path == remote / "file"]
+
+    def uploads():
+        return [each for each in remote.client.uploads() if each.path == remote / "file"]
+
+    def is_being_written():
+        name = uploads()[0].id.partition(".")[0]
+        files = (*daemon.root.rglob(f"{name}*"), *daemon.root.rglob(f"{name}*/*"))
+        return any(each.stat().st_size > MIB // 2 for each in files)
+
+    laptop.sync(status=6)  # the attempt with one request
+    link.switch.up()
+    # The server drops a request whose client has left before its turn.
+    link.before_cut = lambda: eventually(is_being_written, what="the start of the resumable upload")
+    laptop.sync(status=6)
+    link.switch.up()
+    (upload,) = eventually(lambda: [each for each in uploads() if each.offset], what="the received part")
     link.since_cut, before = -SIZE, link.switch.passed_bytes
     laptop.sync()
-    assert link.switch.passed_bytes - before < SIZE - upload.offset + 50_000 < SIZE
+    assert link.switch.passed_bytes - before < SIZE - upload.offset + 50_000
     assert remote.client.read(remote / "file") == content
