@@ -141,7 +141,7 @@ class Journal:
         moved = identities(each for each in state.local.values() if each.digest in digests)
         removed = removed | {each.digest for each in overwritten if not is_edit(each, UNMEASURED, moved)}
         self._keep_last_copies(
-            [path for path in paths if state.base[path].digest in removed],
+            [path for path in paths if state.base[path].digest in removed or path not in state.remote],
             (each.digest for path, each in state.remote.items() if not stale.covers(path)),
         )
 
@@ -277,7 +277,7 @@ class Journal:
             return
         is_expected = digest == operation.old or (is_litter(path) and is_file(digest))
         if digest == operation.new or (is_expected and not disk.is_being_written(staged)):
-            for identity in identities([self._entry(staged)]):
+            for identity in identities([self._entry(staged)]) if operation.new else ():
                 state.displaced_files.put(str(identity), True)
             self._trash.add(staged, path, digest, now)
             return

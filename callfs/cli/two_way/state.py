@@ -65,10 +65,10 @@ _ROW_TYPES: dict[str, Any] = {
     "trashed": Trashed,
 }
 """The tables with several columns. Their field names are stored."""
-_ADDED_COLUMN = "identity"
+_ADDED_COLUMNS = {"base": ("identity", "ctime"), "local": ("identity",), "pending": ("identity",)}
 """
-The column that version 0.6.0 lacks. That version can still use the database, because it replaces whole rows: it
-clears the column wherever it would make the value wrong.
+The columns that version 0.6.0 lacks. That version can still use the database, because it replaces whole rows: it
+clears these columns wherever it would make their values wrong.
 """
 
 
@@ -149,7 +149,7 @@ class State:
     :ivar pending: the operations whose outcome is not in the base yet.
     :ivar renames: see :mod:`callfs.cli.two_way.planning.renames`.
     :ivar displaced: the hexadecimal digests of the local files that the sync has removed since the last scan.
-    :ivar displaced_files: their identities, in decimal.
+    :ivar displaced_files: the identities, in decimal, of those that it has replaced.
     :ivar refused: the local entries that could not be uploaded even before the current deletions were made.
     :ivar destroyed: when a file was last deleted or overwritten, by side and path.
     :ivar sent: the latest deletions and overwrites on the server, also those that the brake does not count.
@@ -238,9 +238,8 @@ class Database:
             self._existing = {name for (name,) in self._connection.execute("SELECT name FROM sqlite_master")}
             self._outdated = {
                 table
-                for table in self._existing & _ROW_TYPES.keys()
-                if _ADDED_COLUMN in _ROW_TYPES[table]._fields
-                and all(row[1] != _ADDED_COLUMN for row in self._connection.execute(f"PRAGMA table_info({table})"))
+                for table in self._existing & _ADDED_COLUMNS.keys()
+                if all(row[1] != "identity" for row in self._connection.execute(f"PRAGMA table_info({table})"))
             }
 
     def load(self, table: str) -> Iterator[tuple[str, Any]]:
@@ -248,7 +247,9 @@ class Database:
         if table not in self._existing:
             return
         row_type = _ROW_TYPES.get(table)
-        columns = _columns(table).replace(f'"{_ADDED_COLUMN}"', self._added_value(table))
+        columns = _columns(table)
+        for name in _ADDED_COLUMNS.get(table, ()):
+            columns = columns.replace(f'"{name}"', "0" if table in self._outdated else f"ifnull({name}, 0)")
         with self._errors():
             for key, first, *others in self._connection.execute(f"SELECT key, {columns} FROM {table}"):
                 if row_type is Operation:
@@ -258,9 +259,6 @@ class Database:
                 yield sys.intern(key), first if row_type is None else row_type(first, *others)
         if table == "remote":
             self._digests = {}
-
-    def _added_value(self, table: str) -> str:
-        return "0" if table in self._outdated else f"ifnull({_ADDED_COLUMN}, 0)"
 
     def save(self, tables: Mapping[str, Table[Any]]) -> None:
         """See :meth:`Store.save`."""
@@ -275,7 +273,8 @@ class Database:
                     connection.execute(f"PRAGMA user_version = {_VERSION}")
                     connection.execute(f"CREATE TABLE {name} (key TEXT PRIMARY KEY, {columns}) WITHOUT ROWID")
                 elif name in self._outdated:
-                    connection.execute(f"ALTER TABLE {name} ADD COLUMN {_ADDED_COLUMN}")
+                    for column in _ADDED_COLUMNS[name]:
+                        connection.execute(f"ALTER TABLE {name} ADD COLUMN {column}")
                 keys = sorted(table.changed)
                 connection.executemany(
                     f"DELETE FROM {name} WHERE key = ?", ((key,) for key in keys if key not in table)

@@ -109,7 +109,7 @@ GUARDS = {
         "planning.planner", "moves[remote] = local", "pass", world=scenarios.RespelledHere
     ),
     "an edit leaves an equal file alone": Guard(
-        "planning.copies", "if not is_edit(trees", "if True or is_edit(trees", world=scenarios.EqualFilesEdited
+        "planning.copies", "or not is_edit(base", "or True or is_edit(base", world=scenarios.EqualFilesEdited
     ),
     "an uploaded edit leaves an equal file alone": Guard(
         "journal",
@@ -122,6 +122,9 @@ GUARDS = {
     ),
     "a file that was moved away is not edited": Guard(
         "planning.copies", " and base.identity not in moved", "", world=scenarios.EqualFilesMovedAndRewritten
+    ),
+    "a file that was moved back is touched": Guard(
+        "planning.copies", ".ctime in (0, trees.local[path].ctime)", "", world=scenarios.EqualFilesMovedBack
     ),
     "a private entry is withheld": Guard("privacy", "withheld.add(path)", "pass", 1),
     "new files are held": Guard("planning.holds", "return bool(withheld) and any(", "return False and any(", 153),

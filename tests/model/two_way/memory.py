@@ -229,9 +229,10 @@ class MemoryLaptop(Laptop):
             return
         if target.startswith(f"{source} (conflict {self.name}"):
             return
-        name = source.rpartition("/")[2]  # the sync may have moved its directory
+        fold = str.lower if self.disk.ignores_case else str
+        name = fold(source).rpartition("/")[2]  # the sync may have moved its directory
         for paths in self.disk.paths.values():
-            if target in paths and any(each.rpartition("/")[2] == name for each in paths):
+            if target in paths and any(fold(each).rpartition("/")[2] == name for each in paths):
                 return
         self.world.fail(f"{self.name} has given the identity of {source} to {target}, which is another entry")
 

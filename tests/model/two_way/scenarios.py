@@ -183,12 +183,25 @@ class EqualFilesEditedWithoutRoom(EqualFilesEdited):
         self.server.is_full = False
 
 
+class EqualFilesMovedBack(_Story):
+    """Like the next story, but the local file is renamed back, so that only its ctime tells."""
+
+    def tell(self, laptop):
+        self.server.write("b", self.server.nodes["a"].content)
+        laptop.advance()
+        laptop.place.rename("b", "a")
+        for place, source, target in ((laptop.place, "a", "b"), (self.server_place, "b", "a")):
+            place.rename(source, target)
+            self._write_file(place, {}, source)
+
+
 class EqualFilesMovedAndRewritten(_Story):
     """Each side renames another of two equal files over the other one, and uses the old name again."""
 
     def tell(self, laptop):
         self.server.write("b", self.server.nodes["a"].content)
         laptop.advance()
+        laptop.store.tables["base"]["b"] = laptop.store.tables["base"]["b"]._replace(ctime=0)  # it was too recent
         for place, source, target in ((laptop.place, "a", "b"), (self.server_place, "b", "a")):
             place.rename(source, target)
             self._write_file(place, {}, source)

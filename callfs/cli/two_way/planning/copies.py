@@ -32,15 +32,24 @@ def last_copies(trees: Trees, paths: Sequence[str], unknown: Subtrees, withheld:
         if not is_unknown and (local == base != remote or (local in (base, remote) and withheld.covers(path))):
             removable.add(path)
     moved = identities(trees.local.get(path, NO_LOCAL) for path in removable)
+    in_doubt = {trees.digests(path)[1] for path in removable if not _is_plainly_replaced(trees, path)}
     leaving = {
-        trees.base[path].digest
+        base.digest
         for path in changed
-        if not is_edit(trees.base[path], trees.local.get(path, NO_LOCAL).digest, moved)
+        if (base := trees.base[path]).digest in in_doubt or not is_edit(base, trees.digests(path)[1], moved)
     }
     if not (leaving and removable):
         return set()
     leaving -= {entry.digest for path, entry in trees.local.items() if path not in removable}
     return {path for path in removable if trees.local.get(path, NO_LOCAL).digest in leaving}
+
+
+def _is_plainly_replaced(trees: Trees, path: str) -> bool:
+    """Return whether the server has a new version of a file that no local rename or write has touched."""
+    agreed, local, remote = trees.digests(path)
+    if not (is_file(local) and is_file(remote) and local == agreed != remote):
+        return False
+    return trees.base[path].ctime in (0, trees.local[path].ctime)
 
 
 def is_edit(base: BaseEntry, digest: bytes, moved: Container[int]) -> bool:
