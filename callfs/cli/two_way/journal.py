@@ -238,6 +238,7 @@ class Journal:
                 state.pending.put(operation.path, None)
                 continue
             self._settle_local_entry(operation)
+            state.born_private.put(operation.path, None)  # a later file at that path is not the uploaded one
             if is_file(operation.old):
                 state.displaced.put(operation.old.hex(), True)
                 self._settle_displaced(operation, label, now)

@@ -29,7 +29,7 @@ GUARDS = {
     "an upload has the scanned content": Guard("server", "sha256=operation.new", "sha256=None", 851),
     "a download has the listed content": Guard("server", "if entry.etag != operation.etag:", "if False:", 13),
     "a deletion removes only the listed version": Guard(
-        "server", "remove(path, if_match=operation.etag or None", "remove(path, if_match=None", 150
+        "server", "remove(path, if_match=operation.etag or None", "remove(path, if_match=None", 274
     ),
     "a deleted directory is not a file": Guard("server", '("/" if operation.old == DIRECTORY else "")', '""', 150),
     "a move takes only the listed version": Guard(
@@ -39,7 +39,7 @@ GUARDS = {
         1064,
     ),
     "a deleted entry is readable": Guard(
-        "server", "or None, if_readable=True)", "or None, if_readable=False)", 1262
+        "server", "or None, if_readable=True)", "or None, if_readable=False)", 1779
     ),
     "a moved entry is readable": Guard(
         "server", "if_readable=True,\n", "if_readable=False,\n", world=scenarios.PrivateBeforeMove
@@ -63,7 +63,7 @@ GUARDS = {
         "journal",
         "return operation.is_done or listed",
         "return operation.result or operation.is_done or listed",
-        987,
+        world=scenarios.RestoreAfterUpload,
     ),
     "a displaced file is examined": Guard("journal", "if digest == operation.new or (", "if True or (", 44),
     "the last copy survives a concurrent rename": Guard(
@@ -74,23 +74,26 @@ GUARDS = {
         "executor",
         "state.pending.put(each.path, each)\n            state.commit()",
         "state.pending.put(each.path, each)",
-        780,
+        244,
     ),
     "the disk is flushed before the base": Guard("state", "            self._flush()\n", "", 20),
     "an unreadable entry is unknown": Guard(
-        "engine", "Subtrees((*self._unsynced, *self._executor", "Subtrees((*self._executor", 230
+        "engine", "Subtrees((*self._unsynced, *self._executor", "Subtrees((*self._executor", 286
     ),
     "the last copy survives deletions on both sides": Guard(
-        "planning.copies", "if not (leaving and removable):", "if True:", 532
+        "planning.copies",
+        "if not (leaving and removable):",
+        "if True:",
+        world=scenarios.EqualFilesMovedAndRewritten,
     ),
     "a reused inode is another directory": Guard(
         "scan", "identity = self._disk.identify(path, found)\n", "identity = found.inode\n", 283
     ),
     "an equal file is another file": Guard(
-        "scan", "identity=self._disk.identify(path, found))", "identity=found.size)", 31
+        "scan", "identity=self._disk.identify(path, found))", "identity=found.size)", 99
     ),
     "litter goes with its directory": Guard(
-        "planning.planner", "return is_litter(path) and", "return False and", 581
+        "planning.planner", "return is_litter(path) and", "return False and", 40
     ),
     "a renamed directory is moved whole": Guard(
         "journal", "renames.put(old, new)", "pass", world=scenarios.RenamedElsewhere
@@ -129,10 +132,10 @@ GUARDS = {
     "a private entry is withheld": Guard("privacy", "withheld.add(path)", "pass", 1),
     "new files are held": Guard("planning.holds", "return bool(withheld) and any(", "return False and any(", 153),
     "new files are held after a move": Guard(
-        "planning.holds", "or (has_withheld_changed and", "or (False and", 697
+        "planning.holds", "or (has_withheld_changed and", "or (False and", 974
     ),
     "new files are held after a held one changes": Guard(
-        "planning.holds", "or _has_held_changed(trees, held, unknown)", "", 2726
+        "planning.holds", "or _has_held_changed(trees, held, unknown)", "", 3869
     ),
     "a hold outlasts a disturbed scan": Guard(
         "engine", "(not state.stale and scanned.is_complete())", "True", world=scenarios.RenameDuringScan

@@ -81,6 +81,19 @@ class RestoreAfterListing(_Story):
         self.interrupt(laptop, ("a", write_after_snapshot), ("", lambda: self._restore(0)))
 
 
+class RestoreAfterUpload(_Story):
+    """The server undoes an upload before the laptop has read the feed again."""
+
+    def tell(self, laptop):
+        def restore(operation):
+            del laptop.performed
+            self._restore(0)
+
+        self._snapshots.append(self.server.snapshot())
+        self._write_file(laptop.place, laptop.place.entries(), "a")
+        laptop.performed = restore
+
+
 class RenameDuringScan(_Story):
     """The edited copy of a private file is renamed after its directory was read, so that a scan misses it."""
 
