@@ -96,7 +96,11 @@ def cp(
                 if unfinished is not None:
                     copier.target.new_private_directories.update(unfinished.private)
                 options = SyncOptions(
-                    skip_unchanged=False, resumes=unfinished is not None, keep_readers=share, share=share
+                    skip_unchanged=False,
+                    resumes=unfinished is not None,
+                    keep_readers=share,
+                    share=share,
+                    skip_sync_state=False,
                 )
                 return Synchronizer(copier, pool, options).prepare(
                     root, inherited=inherited, merge=destination.path.endswith("/")

@@ -66,7 +66,9 @@ def _missing_on_server(state: State, errors: Mapping[str, Exception]) -> list[st
     return [
         path
         for path, error in errors.items()
-        if path not in state.remote and not isinstance(error, UnsupportedType)
+        if path not in state.remote
+        and not isinstance(error, UnsupportedType)
+        and (path in state.local or path not in state.stale)  # a failed lookup is no failed upload
     ]
 
 

@@ -174,7 +174,8 @@ class Pass:
         operations = self._delegate(allowed)
         self._idle_rounds = 0 if operations else self._idle_rounds + 1
         changing = state.stale.keys() - self._listing.errors.keys()
-        is_unsure = bool(changing) or found.needs_complete_view or not self._are_holds_final
+        needs_view = found.needs_complete_view or not self._are_holds_final
+        is_unsure = bool(changing) or (needs_view and not self._listing.errors)  # waiting would not complete it
         if not operations and (not is_unsure or self._idle_rounds == _MAX_IDLE_ROUNDS):
             self._unsynced |= dict.fromkeys(changing, ContentChanged(KEEPS_CHANGING))
             are_deletions_waiting = any(each.action is Action.DELETE_REMOTE for each in planned)
@@ -274,9 +275,9 @@ class Pass:
             for digest in {entry.digest for entry in state.local.values()} - kept:
                 state.unsent.put(digest.hex(), True)
         excluded = Subtrees((*scanned.excluded, *_excluded_on_server(state, context.excludes)))
-        self._unsynced = scanned.errors | self._listing.errors
-
-        withheld = find_withheld(state, context.server, excluded, context.jobs)
+        withheld = find_withheld(state, context.server, self._listing, excluded, context.jobs)
+        failed = {path: error for path, error in self._listing.errors.items() if not excluded.covers(path)}
+        self._unsynced = scanned.errors | failed
         self._journal.settle_remote(withheld, self._running)
         is_complete = not (withheld or state.held) or (not state.stale and scanned.is_complete())
         self._are_holds_final = hold_copies(state, withheld, scanned, is_complete, context.observer.withheld)

@@ -73,6 +73,11 @@ class Listing:
         state.settings.put("user", user)
         state.settings.put("url", self._server.client.url)
 
+    def fail(self, path: str, error: Exception) -> None:
+        """Leave a path out of this pass, because another lookup that concerns it has failed."""
+        self._mark(path, False)
+        self.errors[path] = error
+
     def _keep_failed(self) -> None:
         self._state.stale.replace({path: self._state.stale[path] for path in self.errors})
 

@@ -9,18 +9,26 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Callable, Mapping
+from functools import partial
 
 from callfs.cli.files.trees import lineage, parent
+from callfs.cli.two_way.listing import Listing, is_about_one_entry
 from callfs.cli.two_way.planning.holds import replaced_on_server, updated_holds
-from callfs.cli.two_way.planning.values import RemoteEntry, Subtrees, is_file
+from callfs.cli.two_way.planning.values import NO_BASE, RemoteEntry, Subtrees, is_file
 from callfs.cli.two_way.scan import Scan
 from callfs.cli.two_way.server import Server
 from callfs.cli.two_way.state import State
+from callfs.client import CallFSError
 from callfs.client.parallel import run_all
 
 
-def find_withheld(state: State, server: Server, excluded: Subtrees, jobs: int) -> Subtrees:
-    """Return the topmost withheld entries."""
+def find_withheld(state: State, server: Server, listing: Listing, excluded: Subtrees, jobs: int) -> Subtrees:
+    """
+    Return the topmost withheld entries.
+
+    If the readers of a directory cannot be looked up, its private entries get an error in ``listing``, so that
+    they are neither synced nor removed. They count as withheld too, unless they were already synced as private.
+    """
     private = sorted(path for path, entry in state.remote.items() if entry.is_private and not excluded.covers(path))
     directories = {parent(path) for path in private if not state.remote[path].is_foreign}
     answers = {directory: state.shared[directory] for directory in directories if directory in state.shared}
@@ -30,16 +38,36 @@ def find_withheld(state: State, server: Server, excluded: Subtrees, jobs: int) -
             for directory in lineage(parent(path)):
                 answers.pop(directory, None)
     asked = sorted(directories - answers.keys())
-    for directory, is_shared in zip(asked, run_all(server.is_shared, asked, jobs=jobs), strict=True):
+    errors: dict[str, CallFSError] = {}
+    for directory, is_shared in zip(asked, run_all(partial(_ask, server), asked, jobs=jobs), strict=True):
+        if isinstance(is_shared, CallFSError):
+            errors[directory] = is_shared
+            continue
         if is_shared is None:  # the next refresh discards this answer
             state.stale.put(directory, True)
         answers[directory] = is_shared is not False
     state.shared.replace(answers)
     withheld = Subtrees()
     for path in private:
-        if (state.remote[path].is_foreign or answers.get(parent(path))) and not withheld.covers(path):
+        if withheld.covers(path):
+            continue
+        is_withheld = state.remote[path].is_foreign or answers.get(parent(path))
+        if not is_withheld and parent(path) in errors:
+            listing.fail(path, errors[parent(path)])
+            is_withheld = path in state.withheld or not state.base.get(path, NO_BASE).is_private
+        if is_withheld:
             withheld.add(path)
     return withheld
+
+
+def _ask(server: Server, directory: str) -> bool | CallFSError | None:
+    try:
+        return server.is_shared(directory)
+    except CallFSError as error:
+        if not is_about_one_entry(error):
+            raise
+        error.add_note("it is private, and the readers of its directory are unknown")
+        return error
 
 
 def hold_copies(

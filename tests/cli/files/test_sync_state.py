@@ -60,3 +60,10 @@ def test_a_sync_between_servers_leaves_it_on_both_sides(run, files, root):
         files.write(f"{root}/{path}", b"text")
     run("sync", "--delete", f":{root}/a", f":{root}/b")
     assert remote_files(files, f"{root}/b") == {"new", "d/.callfs-sync/theirs"}
+
+
+def test_cp_copies_it_like_any_other_entry(run, files, root, monkeypatch):
+    monkeypatch.setattr("callfs.cli.files.server_copies.ServerCopies.copy", lambda *_: None)
+    files.write(f"{root}/a/.callfs-sync/work", b"text")
+    run("cp", "-r", f"{root}/a", f"{root}/b")
+    assert remote_files(files, f"{root}/b") == {".callfs-sync/work"}

@@ -1,5 +1,8 @@
 """A proxy's answer about one entry costs only that entry, and is never taken for the server's."""
 
+import shutil
+from urllib.parse import quote
+
 import pytest
 
 from callfs.cli.two_way.engine import Pass
@@ -94,3 +97,31 @@ def test_a_key_for_another_directory(laptop, remote):
     laptop.environment["CALLFS_CLIENT_KEY"] = own
     laptop.follow(message, "")
     assert laptop.agree() == before
+
+
+def test_unknown_readers_leave_out_only_the_private_entries(laptop, remote, proxy, rounds):
+    laptop.create("bad/secret", "bad/public", "deleted")
+    laptop.agree()
+    remote.client.change(remote / "bad/secret", mode=0o600)
+    (laptop / "bad/public").write_text("new")
+    shutil.copy(laptop / "bad/secret", laptop / "copy")
+    proxy.on("GET", f"/v1/grants{quote(remote / 'bad')}", ANSWERS["404"])
+    assert "the readers of its directory are unknown" in laptop.sync(status=1).stderr
+    assert (remote.read("bad/public"), "copy" in remote.names(), laptop.trash()) == ("new", False, [])
+    rounds.clear()
+    laptop.sync(status=1)
+    assert len(rounds) == 1
+    proxy.rules.clear()
+    laptop.sync(status=5)
+    assert ("copy" in remote.names(), laptop.trash()) == (False, ["bad/secret"])
+
+
+def test_a_new_entry_that_cannot_be_looked_up_holds_up_no_deletion(laptop, remote, proxy):
+    laptop.create("bad/file", "deleted")
+    laptop.agree()
+    remote.create("bad/new")
+    (laptop / "deleted").unlink()
+    proxy.on("", "/bad", ANSWERS["404"])
+    assert failed(laptop.sync(status=1)) == {"bad/new"}
+    assert "deleted" not in remote.names()
+    assert laptop.sync("--exclude=bad").stderr == ""
