@@ -112,7 +112,7 @@ GUARDS = {
         "planning.planner", "moves[remote] = local", "pass", world=scenarios.RespelledHere
     ),
     "an edit leaves an equal file alone": Guard(
-        "planning.copies", "or not is_edit(base", "or True or is_edit(base", world=scenarios.EqualFilesEdited
+        "planning.copies", "or not is_edit(agreed", "or True or is_edit(agreed", world=scenarios.EqualFilesEdited
     ),
     "an uploaded edit leaves an equal file alone": Guard(
         "journal",

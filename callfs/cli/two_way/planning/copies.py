@@ -34,9 +34,9 @@ def last_copies(trees: Trees, paths: Sequence[str], unknown: Subtrees, withheld:
     moved = identities(trees.local.get(path, NO_LOCAL) for path in removable)
     in_doubt = {trees.digests(path)[1] for path in removable if not _is_plainly_replaced(trees, path)}
     leaving = {
-        base.digest
+        agreed.digest
         for path in changed
-        if (base := trees.base[path]).digest in in_doubt or not is_edit(base, trees.digests(path)[1], moved)
+        if (agreed := trees.base[path]).digest in in_doubt or not is_edit(agreed, trees.digests(path)[1], moved)
     }
     if not (leaving and removable):
         return set()
