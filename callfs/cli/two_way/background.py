@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import Future
 from itertools import chain
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from callfs.cli.files.common import LARGE_JOBS
 from callfs.cli.files.transfer_pool import MIN_LARGE_BYTES
-from callfs.cli.two_way.planning.values import Operation
+from callfs.cli.two_way.planning.values import Operation, Subtrees
 
 MIN_BYTES = 256 * 1024
 _MAX_ATTEMPTS = 3
@@ -18,6 +18,19 @@ _SIZE_RATIO = 8
 """A transfer does not wait for those that are more than this many times larger."""
 
 Outcome = Operation | Exception
+
+
+class Transfer(Protocol):
+    """A function that runs on another thread."""
+
+    def done(self) -> bool:
+        """Return whether it has ended."""
+
+    def result(self) -> Outcome:
+        """Return its result, or raise its exception."""
+
+    def cancel(self) -> None:
+        """Make it end soon, with an error as its result unless it succeeds first."""
 
 
 class _Failure(NamedTuple):
@@ -35,14 +48,14 @@ class Background:
     """
 
     def __init__(
-        self, jobs: int, start: Callable[[Callable[[], Outcome]], Future[Outcome]], seconds: Callable[[], float]
+        self, jobs: int, start: Callable[[Callable[[], Outcome]], Transfer], seconds: Callable[[], float]
     ) -> None:
         self._jobs = jobs
         self._start = start
         self._seconds = seconds
         self._queue: list[Operation] = []
         """The next transfer is the last."""
-        self._running: dict[Operation, Future[Outcome]] = {}
+        self._running: dict[Operation, Transfer] = {}
         self._failures: dict[str, _Failure] = {}
 
     def __len__(self) -> int:
@@ -52,9 +65,9 @@ class Background:
         return chain(self._queue, self._running)
 
     @property
-    def running(self) -> set[str]:
-        """The paths of the transfers whose outcome has not been taken."""
-        return {each.path for each in self._running}
+    def running(self) -> list[Operation]:
+        """The transfers whose outcome has not been taken."""
+        return list(self._running)
 
     @property
     def errors(self) -> dict[str, Exception]:
@@ -64,7 +77,7 @@ class Background:
     def assign(self, operations: Iterable[Operation]) -> None:
         """Replace the queue with the transfers of the latest plan."""
         operations = sorted(operations, key=lambda each: (each.size, each.path), reverse=True)
-        paths = self.running.union(each.path for each in operations)
+        paths = {each.path for each in (*self._running, *operations)}
         self._failures = {path: each for path, each in self._failures.items() if path in paths}
         self._queue = list(filter(self._is_due, operations))
 
@@ -73,6 +86,16 @@ class Background:
         if failure is None or failure.attempts < _MAX_ATTEMPTS or failure.operation != operation:
             return True
         return abs(self._seconds() - failure.at) >= _RETRY_SECONDS
+
+    def retry(self) -> None:
+        """Let the next plan start the failed transfers again."""
+        self._failures = {path: each._replace(at=-math.inf) for path, each in self._failures.items()}
+
+    def cancel(self, directories: Subtrees) -> None:
+        """End the running transfers below some directories."""
+        for operation, transfer in self._running.items():
+            if directories.covers(operation.path):
+                transfer.cancel()
 
     def take_next(self) -> list[Operation]:
         """Remove the transfers that can start now from the queue."""
@@ -91,7 +114,7 @@ class Background:
 
     def take_finished(self) -> list[tuple[Operation, Outcome]]:
         """Return the transfers that have ended. An exception that one has raised, not returned, is raised here."""
-        finished = [each for each, future in self._running.items() if future.done()]
+        finished = [each for each, transfer in self._running.items() if transfer.done()]
         return [(each, self._running.pop(each).result()) for each in finished]
 
     def record(self, operation: Operation, error: Exception | None, *, is_final: bool = False) -> None:

@@ -57,6 +57,7 @@ class Brake:
     The brake of one pass.
 
     :param asks: whether the user can be asked while the sync goes on.
+    :ivar accepts_outgoing: whether the user has accepted all changes of the server.
     """
 
     def __init__(
@@ -68,7 +69,9 @@ class Brake:
         self._seconds = seconds
         self._jobs = jobs
         self._asks = asks
-        self._is_approved = False
+        self.accepts_outgoing = False
+        self._accepts_incoming = False
+        self._running: Collection[Operation] = ()
         self._is_answered = False
         self._rejected: float | None = None
         """When the mass change was found that the user has just rejected."""
@@ -89,24 +92,29 @@ class Brake:
 
     def answer(self, resolution: Resolution | None) -> None:
         """Apply the user's decision."""
-        state = self._state
+        state, settings = self._state, self._state.settings
         if resolution not in (Resolution.APPLY, Resolution.SERVER, Resolution.MERGE):
             return
-        self._is_answered = True
-        self._is_approved = resolution is not Resolution.MERGE
-        self._rejected = None if resolution is Resolution.APPLY else state.settings.get("asked")
-        for path in () if state.sent else self._counted("remote"):  # 0.6.0 has only counted
-            state.sent.put(path, Sent(state.remote.get(path, NO_REMOTE).digest, self._seconds()))
-        state.destroyed.replace({})
-        state.settings.put("received_at", None)
-        if self._is_approved:
+        only_confirms = resolution is Resolution.APPLY and "received" in settings and "asked" not in settings
+        self._accepts_incoming = resolution is not Resolution.MERGE
+        self.accepts_outgoing = self._accepts_incoming and not only_confirms
+        settings.put("received_at", None)
+        if self._accepts_incoming:
             state.received.replace({})
             self._trash.unpin()
         else:
             state.received.replace({path: True for path, is_pinned in state.received.items() if is_pinned})
         if not state.received:
-            state.settings.put("received", None)
-        state.settings.put("asked", None)
+            settings.put("received", None)
+        if only_confirms:
+            state.destroyed.replace({key: at for key, at in state.destroyed.items() if key.startswith("remote")})
+            return
+        self._is_answered = True
+        self._rejected = None if resolution is Resolution.APPLY else settings.get("asked")
+        for path in () if state.sent else self._counted("remote"):  # 0.6.0 has only counted
+            state.sent.put(path, Sent(state.remote.get(path, NO_REMOTE).digest, self._seconds()))
+        state.destroyed.replace({})
+        settings.put("asked", None)
 
     def is_mass_deletion(self, deleted: Collection[str], edited: Collection[str]) -> bool:
         """Return whether the local deletions make a mass change, and the edits beside them are ordinary."""
@@ -117,23 +125,28 @@ class Brake:
             and ("asked" in self._state.settings or self._is_mass({*deleted, *edited, *sent}))
         )
 
-    def allowed(self, operations: list[Operation], *, is_certain: bool = True) -> list[Operation] | None:
+    def allowed(
+        self, operations: list[Operation], running: Collection[Operation] = (), *, is_certain: bool = True
+    ) -> list[Operation] | None:
         """
         Return the operations that need no answer.
 
+        :param running: the transfers in the background, which count as done.
         :param is_certain: false if the deletions may be due to a disturbed scan.
         :return: ``None`` if only another scan can tell whether there is a mass change.
         :raises callfs.cli.two_way.halts.Halt: there is one, and the user cannot be asked.
         """
-        if self._is_approved:
+        if self.accepts_outgoing:
             return operations
-        settings = self._state.settings
-        self._look_up_histories(operations)
+        settings, self._running = self._state.settings, running
+        self._look_up_histories([*operations, *running])
         counted = [each for each in operations if self._counts(each)]
         outgoing = [each for each in counted if each.action.is_remote]
         incoming = [each for each in counted if not each.action.is_remote]
         is_open = self._asks and "asked" in settings
         excess = self._excess("remote", outgoing, is_forced=is_open)
+        if is_open and not excess:  # a round can put off its deletions for other reasons
+            excess = self._excess("remote", self._unsent_changes(), is_forced=True)
         received = None if self._asks else self._excess("local", incoming)
         if (received or (excess and not is_open)) and not is_certain:
             return None
@@ -153,8 +166,19 @@ class Brake:
             )
         return _without(operations, waiting)
 
+    def _unsent_changes(self) -> list[Operation]:
+        """Return an operation for each file that was deleted or overwritten only here, and that counts."""
+        state, found = self._state, []
+        running = {each.path for each in self._running}
+        for path in sorted(state.trees.differences()):
+            base, local, remote = state.trees.digests(path)
+            if is_content(base) and base == remote != local and path not in state.created and path not in running:
+                found.append(Operation(Action.UPLOAD if local else Action.DELETE_REMOTE, path, "", local, base))
+        return found
+
     def _counts(self, operation: Operation) -> bool:
-        return self._destroys(operation) and not (operation.action.is_remote and self._is_new(operation))
+        is_exempt = self._is_new(operation) if operation.action.is_remote else self._accepts_incoming
+        return self._destroys(operation) and not is_exempt
 
     def _destroys(self, operation: Operation) -> bool:
         if operation.action is Action.MEASURE or not (is_content(operation.old) or operation.old == UNMEASURED):
@@ -179,7 +203,9 @@ class Brake:
         self._histories.update(zip(directories, found, strict=True))
 
     def _counted(self, side: str) -> set[str]:
-        return {key.partition(":")[2] for key in self._state.destroyed if key.startswith(side)}
+        running = (each for each in self._running if each.action.is_remote == (side == "remote"))
+        done = {key.partition(":")[2] for key in self._state.destroyed if key.startswith(side)}
+        return done | {each.path for each in running if self._counts(each) and not self._is_received(each)}
 
     def _spared(self, paths: Collection[str], limit: int | None = None) -> int:
         files = (1 for path, entry in self._state.base.items() if is_file(entry.digest) and path not in paths)
@@ -215,9 +241,10 @@ class Brake:
         if self._excess("local", others):
             counted = self._counted("local")
             self._trash.pin(counted, now - _DAY)
+            running = {each.path for each in self._running}
             for path in counted:
                 state.destroyed.put(f"local:{path}", None)
-                state.received.put(path, True)
+                state.received.put(path, path not in running)
             for each in others:
                 state.received.put(each.path, False)
             state.settings.put("received", now)
@@ -227,30 +254,44 @@ class Brake:
         return received if size and size > _USABLE_ROOM * self._trash.room() else []
 
     def _is_received(self, operation: Operation) -> bool:
-        return not self._state.received.get(operation.path, True)
+        return not (operation.action.is_remote or self._state.received.get(operation.path, True))
+
+    def count_interrupted(self, operations: Sequence[Operation]) -> None:
+        """Count the operations that a crash has interrupted, because they may have happened."""
+        self._look_up_histories(operations)
+        for each in operations:
+            self._count(each)
 
     def count(self, operation: Operation) -> None:
-        """Count an operation that is about to start, so that a crash cannot hide it."""
-        state, path, now = self._state, operation.path, self._seconds()
-        if not self._is_approved and self._destroys(operation):
-            if operation.action.is_remote:
-                state.sent.put(path, Sent(operation.new, now))
-            if self._counts(operation) and (operation.action.is_remote or not self._is_received(operation)):
-                state.destroyed.put(f"{'remote' if operation.action.is_remote else 'local'}:{path}", now)
-            elif not operation.action.is_remote:
-                state.settings.put("received_at", now)
-
-    def follow(self, operation: Operation) -> None:
-        """Note the entries that a successful operation has created, moved or replaced."""
-        state, path, now = self._state, operation.path, self._seconds()
+        """Count a successful operation, and note the entries that it has created, moved or replaced."""
+        state, path = self._state, operation.path
+        self._count(operation)
         if operation.source:
             for table in (state.created, state.sent):
                 _follow_move(table, operation)
-        elif operation.action in (Action.UPLOAD, Action.MKDIR_REMOTE):
-            if not operation.old and "established" in state.settings:
-                state.created.put(path, now)
-        else:
+        elif operation.action not in (Action.UPLOAD, Action.MKDIR_REMOTE):
             state.created.put(path, None)
+        elif not (operation.old or self._may_be_old(path)):
+            state.created.put(path, self._seconds())
+
+    def _may_be_old(self, path: str) -> bool:
+        """Return whether an entry that the server lacked may be as old as the first sync."""
+        was_refused = any(each in self._state.refused for each in lineage(path))
+        return was_refused or self._is_answered or "established" not in self._state.settings
+
+    def _count(self, operation: Operation) -> None:
+        state, path, now = self._state, operation.path, self._seconds()
+        if not operation.action.is_remote:
+            if self._is_received(operation):
+                state.settings.put("received_at", now)
+            elif self._counts(operation):
+                state.destroyed.put(f"local:{path}", now)
+        elif not self.accepts_outgoing:
+            # A file can be damaged in two steps, of which the first empties or deletes it.
+            if self._destroys(operation) or (operation.action is Action.UPLOAD and path in state.sent):
+                state.sent.put(path, Sent(operation.new, now))
+            if self._counts(operation):
+                state.destroyed.put(f"remote:{path}", now)
 
     def _undo(self) -> Undo:
         state = self._state
@@ -273,8 +314,10 @@ class Brake:
         state, found = self._state, []
         if is_complete:
             state.settings.put("established", True)
+        pinned = sum(state.received.values())
         if self._outgoing:
-            found.append(questions.outgoing(state.settings["asked"], self._outgoing, self._undo()))
+            began, has_incoming = state.settings["asked"], bool(pinned or self._incoming)
+            found.append(questions.outgoing(began, self._outgoing, self._undo(), has_incoming=has_incoming))
         elif self._is_answered:
             if self._rejected is not None and (undo := self._undo()).files:
                 found.append(questions.not_undone(undo))
@@ -282,9 +325,9 @@ class Brake:
             state.settings.put("answered", state.settings.get("server_time"))
         if self._incoming:
             size = sum(each.size for each in self._incoming)
-            found.append(questions.no_room(state.settings["received"], len(self._incoming), size))
-        elif pinned := sum(state.received.values()):
-            found.append(questions.received(state.settings["received"], pinned))
+            found.append(questions.no_room(state.settings["received"], len(self._incoming), size, self._outgoing))
+        elif pinned:
+            found.append(questions.received(state.settings["received"], pinned, self._outgoing))
         return found
 
 

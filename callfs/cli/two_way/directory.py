@@ -83,13 +83,16 @@ class SyncDirectory:
         """Load the state, after checking that it belongs to this pair of directories."""
         disk.check()
         is_in_memory = is_read_only and self.is_new
+        birth = "" if is_in_memory else self._birth(disk)
         with closing(Database(":memory:" if is_in_memory else self._database, is_read_only=is_read_only)) as store:
             state = State(store, (lambda: None) if is_read_only else disk.flush)
             if (known := state.settings.get("root", remote_root)) != remote_root:
                 raise halts.other_root(self.root, known or "/")
             # A copy has other inodes. So has a restored backup, even at the same path.
             identity = "" if is_in_memory else str(os.stat(self._database).st_ino)
-            if state.settings.get("identity", identity) != identity:
+            key = f"birth of {identity}"  # 0.6.0 changes only the inode
+            is_reused = bool(birth) and state.settings.get(key, birth) != birth
+            if is_reused or state.settings.get("identity", identity) != identity:
                 if not self._starts_anew:
                     raise halts.state_copied(self.root)
                 for path in list(state.base):
@@ -97,6 +100,8 @@ class SyncDirectory:
             is_first = "root" not in state.settings
             state.settings.put("root", remote_root)
             state.settings.put("identity", identity)
+            if birth:
+                state.settings.put(key, birth)
             if not is_read_only:
                 if is_first:
                     state.commit()
@@ -104,6 +109,18 @@ class SyncDirectory:
                     disk.flush()
                 self._leave_note()
             yield state
+
+    def _birth(self, disk: Disk) -> str:
+        """
+        Return what tells the database from a restored one with the same inode, if the file system has that.
+
+        No connection may be open, because closing the file would release its locks.
+        """
+        if not os.path.exists(self._database):
+            Path(self._database).touch()
+        entry = disk.status(DATABASE)
+        identity = 0 if entry is None else disk.identify(DATABASE, entry)
+        return str(identity) if identity > 0 else ""
 
     def _leave_note(self) -> None:
         if not (note := _note_of(self.root)).exists():

@@ -99,7 +99,7 @@ class Pass:
         self._context = context
         self._state = state
         self._resolution = resolution
-        self._deletes_anyway = resolution in (Resolution.APPLY, Resolution.DELETE)
+        self._deletes_anyway = resolution is Resolution.DELETE
         self._scanner = scanner or Scanner(disk, state.local, context.excludes)
         self._background = background
         on_added = observer.trashed if resolution else lambda *_: None
@@ -132,8 +132,12 @@ class Pass:
         )
 
     @property
+    def _transfers(self) -> list[Operation]:
+        return [] if self._background is None else self._background.running
+
+    @property
     def _running(self) -> set[str]:
-        return set() if self._background is None else self._background.running
+        return {each.path for each in self._transfers}
 
     def run(self) -> None:
         """
@@ -141,6 +145,8 @@ class Pass:
 
         :raises callfs.cli.two_way.halts.Halt: the user must decide how to go on.
         """
+        interrupted, self._state.interrupted = self._state.interrupted, []
+        self._brake.count_interrupted(interrupted)
         self._settle_local(sorted(self._state.pending.keys() - self._running))
         if not any(self._run_round() for _ in range(_MAX_ROUNDS)):
             self._unsynced[""] = ContentChanged("files kept changing, so some are not synced yet")
@@ -166,7 +172,9 @@ class Pass:
         planned = self._executor.without_repeated(found.operations)
         candidates = self._without_waiting(planned)
         seen, self._seen = self._seen, set(filter(needs_second_look, candidates))
-        allowed = self._brake.allowed(candidates, is_certain=self._seen <= seen or self._has_braked)
+        allowed = self._brake.allowed(
+            candidates, self._transfers, is_certain=self._seen <= seen or self._has_braked
+        )
         if allowed is None:  # a directory that was renamed during the scan looks deleted
             self._has_braked = self._needs_full_scan = True
             self._pause()
@@ -187,7 +195,9 @@ class Pass:
         others = sorted((each for each in ready if each.action not in DELETIONS), key=_urgency)
         limit = max(_MIN_ROUND_LIMIT, len(state.local) // 4)
         if self._perform(others[:limit]) and len(others) <= limit:
-            self._perform(self._without_waiting([each for each in ready if each.action in DELETIONS]))
+            self._perform(deletions := self._without_waiting([each for each in ready if each.action in DELETIONS]))
+            if deletions and self._background is not None:
+                self._background.retry()  # there may be room now
         if not operations or len(ready) < len(operations):
             self._pause()
         return False
@@ -204,10 +214,13 @@ class Pass:
         created = {each.path for each in operations if each.action in MKDIRS}
         large = {each for each in operations if each.size >= MIN_BYTES}
         background.assign(each for each in large if parent(each.path) not in created)
+        # An upload would create the old directory again, and the move would wait for any transfer.
+        background.cancel(Subtrees(each.source for each in operations if each.source))
         self._executor.start(background)
-        above = {path for each in background.running for path in lineage(each)}
+        above = {path for each in self._running for path in lineage(each)}
         others = [each for each in operations if each not in large and above.isdisjoint(each.paths)]
-        return without_overtaking(others, [*large, *background])
+        failing = background.errors  # these hold up deletions as other errors do
+        return without_overtaking(others, [each for each in (*large, *background) if each.path not in failing])
 
     def preview(self) -> list[Operation]:
         """Return the operations that a pass would perform first on each path."""
@@ -301,6 +314,7 @@ class Pass:
         state = self._state
         edited = self._edits_beside_mass_deletion() if resolution is Resolution.MERGE else set()
         self._brake.answer(resolution)
+        self._deletes_anyway |= resolution is Resolution.APPLY and self._brake.accepts_outgoing
         if resolution in (Resolution.MERGE, Resolution.SERVER):
             self._listing.reset()
             state.pending.replace({})

@@ -163,7 +163,6 @@ class Executor:
         if size := sum(map(_local_size, operations)):
             self._trash.make_room(size)
         for each in filter(needs_record, operations):
-            self._brake.count(each)
             state.pending.put(each.path, each)
         state.commit()
 
@@ -242,7 +241,7 @@ class Executor:
                     self._lacking_room.add(path)
             return
         self._observer.performed(operation)
-        self._brake.follow(operation)
+        self._brake.count(operation)
         if operation.action is Action.DELETE_REMOTE:
             self._retry_for_room()
         if isinstance(outcome, Moved):

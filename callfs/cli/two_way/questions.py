@@ -83,10 +83,18 @@ def mass_change(remote: Excess | None, local: Excess | None, undo: Undo) -> Halt
     return Halt("; ".join(reasons), choices)
 
 
-def outgoing(began: float, excess: Excess, undo: Undo) -> Question:
-    """Return the question about a mass change that was made here."""
+def outgoing(began: float, excess: Excess, undo: Undo, *, has_incoming: bool) -> Question:
+    """Return the question about a mass change that was made here, possibly beside one from the server."""
     halt = mass_change(excess, None, undo)
-    return Question(OUTGOING, began, excess.waiting, f"a mass change waits for your answer: {halt}", halt.choices)
+    if has_incoming:
+        halt.choices["--resolve apply"] += ", and confirm the mass change from the server too"
+    return Question(
+        OUTGOING,
+        began,
+        excess.waiting,
+        f"a mass change waits for your answer, while new files are still synced: {halt}",
+        halt.choices,
+    )
 
 
 def not_undone(undo: Undo) -> Question:
@@ -101,23 +109,32 @@ def not_undone(undo: Undo) -> Question:
     return Question(NOT_UNDONE, 0, undo.files, reason, choices)
 
 
-def received(began: float, files: int) -> Question:
+def received(began: float, files: int, own: Excess | None) -> Question:
     """Return the question about a mass change from the server that was applied."""
     reason = (
         f"a mass change from the server has deleted or overwritten {count_text(files, 'file')} here; the old "
         f"versions stay in {TRASH} until you confirm it"
     )
-    return Question(RECEIVED, began, files, reason, {"--resolve apply": "confirm it"} | _find_device(began))
+    return Question(
+        RECEIVED, began, files, reason, {"--resolve apply": f"confirm it{_with_own(own)}"} | _find_device(began)
+    )
 
 
-def no_room(began: float, files: int, size: int) -> Question:
+def no_room(began: float, files: int, size: int, own: Excess | None) -> Question:
     """Return the question about a mass change from the server whose old versions cannot be kept."""
     reason = (
         f"a mass change from the server waits, because its {count_text(files, 'file')} ({size_text(size)}) do not "
         "fit on this disk beside the old versions; it goes on once there is room"
     )
-    choices = {"--dry-run": "list them", "--resolve apply": "accept it, and let the old versions make room"}
+    choices = {
+        "--dry-run": "list them",
+        "--resolve apply": f"accept it and let the old versions make room{_with_own(own)}",
+    }
     return Question(NO_ROOM, began, files, reason, choices | _find_device(began))
+
+
+def _with_own(own: Excess | None) -> str:
+    return "" if own is None else f", and also send the {own.waiting} deletions and overwrites that wait here"
 
 
 def _find_device(began: float) -> dict[str, str]:
@@ -127,7 +144,7 @@ def _find_device(began: float) -> dict[str, str]:
 
 def _already_sent(undo: Undo) -> str:
     if not undo.files:
-        return ", and none was sent yet"
+        return ", and none was sent so far"
     return f", and {undo.files} more were already sent within a day, which no --resolve undoes{_gaps(undo)}"
 
 

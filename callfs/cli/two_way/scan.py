@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import sys
 import time
 from collections import defaultdict
@@ -13,11 +14,18 @@ from functools import cached_property, partial
 from callfs.cli.files.excludes import Excludes
 from callfs.cli.files.failures import Skipped
 from callfs.cli.files.trees import parent
+from callfs.cli.two_way.actions import KEEPS_CHANGING
 from callfs.cli.two_way.disk import DATABASE, STATE, Disk
 from callfs.cli.two_way.exclusions import is_excluded
 from callfs.cli.two_way.inotify import Inotify
 from callfs.cli.two_way.planning.values import DIRECTORY, NO_LOCAL, LocalEntry, Subtrees
 from callfs.cli.two_way.state import Table
+from callfs.client import ContentChanged
+
+_MIN_RESTING_BYTES = 16 * 2**20
+_REST_PER_READ = 30
+"""The ratio of the time between two reads of a large file that keeps changing to the time of one."""
+_QUIET_SECONDS = 2
 
 
 @dataclass
@@ -55,17 +63,21 @@ class Scanner:
 
     :param events: names the entries that have changed. Without it, each scan is a full one.
     :ivar last_full: the monotonic time at which the last full scan ended, and its CPU time.
+    :ivar retry_at: the monotonic time at which a file that the last scan has put off may have stopped changing.
     """
 
     def __init__(
         self, disk: Disk, entries: Table[LocalEntry], excludes: Excludes, events: Inotify | None = None
     ) -> None:
         self._disk = disk
-        self._new_walk = partial(_Walk, disk, entries, excludes, events)
+        self._rests: dict[str, float] = {}
+        """The monotonic time until which a large file is not read again while it changes."""
+        self._new_walk = partial(_Walk, disk, entries, excludes, events, self._rests)
         self._events = events
         self._previous: Scan | None = None
         self._doubtful: set[str] = set()
         self.last_full = (0.0, 0.0)
+        self.retry_at = math.inf
 
     def doubt(self, paths: Iterable[str]) -> None:
         """Make the next scan read some entries, even without an event."""
@@ -89,16 +101,28 @@ class Scanner:
             walk.result.has_changes |= has_changes
             self.last_full = (time.monotonic(), time.thread_time() - cpu_before)
         walk.result.has_changes |= previous is not None and previous.errors.keys() != walk.result.errors.keys()
-        self._previous = walk.result
+        self._previous, now = walk.result, time.monotonic()
+        self.retry_at = now + _QUIET_SECONDS if walk.has_put_off else math.inf
+        for path in [path for path, until in self._rests.items() if until < now]:
+            del self._rests[path]
         return walk.result
 
 
 class _Walk:
-    def __init__(self, disk: Disk, entries: Table[LocalEntry], excludes: Excludes, events: Inotify | None) -> None:
+    def __init__(
+        self,
+        disk: Disk,
+        entries: Table[LocalEntry],
+        excludes: Excludes,
+        events: Inotify | None,
+        rests: dict[str, float],
+    ) -> None:
         self._disk = disk
         self._entries = entries
         self._excludes = excludes
         self._events = events
+        self._rests = rests
+        self.has_put_off = False
         self.result = Scan(disk)
         self._seen: set[str] = set()
         self._stable_before = disk.stable_before()
@@ -194,11 +218,22 @@ class _Walk:
         found = found._replace(identity=self._disk.identify(path, found))
         known = self._by_inode.get(found.inode)  # a renamed directory changes no time of its files
         try:
-            digest = known.digest if known is not None and known[1:6] == found[1:6] else self._disk.digest(path)
-        except OSError as error:
+            digest = known.digest if known is not None and known[1:6] == found[1:6] else self._digest(path, found)
+        except (OSError, ContentChanged) as error:
             self._fail(path, error)
             return
         self._record(path, found._replace(digest=digest, ctime=found.ctime if self._is_stable(found.ctime) else 0))
+
+    def _digest(self, path: str, found: LocalEntry) -> bytes:
+        if self._events is None or found.size < _MIN_RESTING_BYTES:
+            return self._disk.digest(path)
+        began = time.monotonic()
+        if began < self._rests.get(path, 0) and abs(time.time() - found.ctime / 10**9) < _QUIET_SECONDS:
+            self.has_put_off = True
+            raise ContentChanged(KEEPS_CHANGING)
+        digest = self._disk.digest(path)
+        self._rests[path] = began + _REST_PER_READ * (time.monotonic() - began)
+        return digest
 
     def _fail(self, path: str, error: Exception) -> None:
         if not isinstance(error, FileNotFoundError | NotADirectoryError):  # otherwise it has just been removed

@@ -147,6 +147,7 @@ class State:
     :ivar born_private: the digests of new files that were withheld from their upload on. They enter the base once
         they are shared.
     :ivar pending: the operations whose outcome is not in the base yet.
+    :ivar interrupted: those that an earlier process has left, until the first pass. This is no table.
     :ivar renames: see :mod:`callfs.cli.two_way.planning.renames`.
     :ivar displaced: the hexadecimal digests of the local files that the sync has removed since the last scan.
     :ivar displaced_files: the identities, in decimal, of those that it has replaced.
@@ -176,6 +177,7 @@ class State:
         self.pending: Table[Operation] = self._load("pending")
         self.displaced: Table[bool] = self._load("displaced")
         self.displaced_files: Table[bool] = self._load("displaced_files")
+        self.interrupted = list(self.pending.values())
         self.renames: Table[str] = self._load("renames")
         self.refused: Table[bool] = self._load("refused")
         self.destroyed: Table[float] = self._load("destroyed")

@@ -7,7 +7,6 @@ import sys
 import threading
 import time
 from collections.abc import Callable
-from concurrent.futures import Future
 from contextlib import ExitStack, suppress
 from functools import partial
 from typing import NoReturn
@@ -26,7 +25,7 @@ from callfs.cli.two_way.output import Output
 from callfs.cli.two_way.scan import Scanner
 from callfs.cli.two_way.server import Server
 from callfs.cli.two_way.state import State
-from callfs.client import AuthenticationFailed, CallFSError, calls
+from callfs.client import AuthenticationFailed, CallFSError, ContentChanged, calls
 from callfs.client.changes import WAIT_SECONDS
 from callfs.client.parallel import Pool
 from callfs.client.retries import on_retry
@@ -143,8 +142,8 @@ class _Waiter:
             self._inotify = Inotify(context.disk.root, self._is_ignored, self._wake.set)
             stack.callback(self._inotify.close)
         self.scanner = Scanner(context.disk, state.local, context.excludes, self._inotify)
-        self._pool = stack.enter_context(Pool(_MAX_THREADS))
-        self.background = Background(context.jobs, self._start, time.monotonic)
+        start = partial(_Transfer, stack.enter_context(Pool(_MAX_THREADS)), self._wake.set)
+        self.background = Background(context.jobs, start, time.monotonic)
         self._feed = _FeedWaiter(context.server, self._wake.set)
 
     @property
@@ -155,11 +154,6 @@ class _Waiter:
     def _is_ignored(self, path: str, is_directory: bool) -> bool:
         return path != STATE and is_excluded(self._context.excludes, path, is_directory)
 
-    def _start(self, transfer: Callable[[], Outcome]) -> Future[Outcome]:
-        future = self._pool.submit(transfer)
-        future.add_done_callback(lambda _: self._wake.set())
-        return future
-
     def wait(self, sync: Pass, pause: float) -> None:
         """Keep the large transfers going until a pass is due, and at least for some seconds."""
         began, is_due = time.monotonic(), False
@@ -169,21 +163,51 @@ class _Waiter:
                 self._wake.clear()
                 calls.sleep(0)  # raises if the turn is wanted
                 is_due |= sync.advance() or self._feed.has_news or time.monotonic() >= began + _MIN_PASS_INTERVAL
-                full_at = self._full_scan_at()
-                events_at = (self._inotify and self._inotify.due_at()) or math.inf
-                if time.monotonic() >= min(full_at, events_at):
-                    is_due |= self.scanner.scan(is_full=time.monotonic() >= full_at).has_changes
-                    full_at, events_at = self._full_scan_at(), math.inf
+                if time.monotonic() >= self._full_scan_at():
+                    is_due |= self.scanner.scan(is_full=True).has_changes
+                elif not is_due and time.monotonic() >= self._partial_scan_at():
+                    is_due = self.scanner.scan().has_changes
                 pass_at = began + (pause if is_due else _MIN_PASS_INTERVAL)
                 if is_due and time.monotonic() >= pass_at:
                     return
-                self._wake.wait(min(pass_at, full_at, events_at) - time.monotonic())
+                scan_at = min(self._full_scan_at(), math.inf if is_due else self._partial_scan_at())
+                self._wake.wait(min(pass_at, scan_at) - time.monotonic())
+
+    def _partial_scan_at(self) -> float:
+        due_at = None if self._inotify is None else self._inotify.due_at()
+        return min(due_at or math.inf, self.scanner.retry_at)
 
     def _full_scan_at(self) -> float:
         ended, cost = self.scanner.last_full
         if self._inotify is None or self._inotify.failure:
             return ended + max(_MIN_SCAN_INTERVAL, _IDLE_PER_SCAN * cost)
         return ended + max(_MIN_PASS_INTERVAL, _IDLE_PER_CHECK * cost)
+
+
+class _Transfer:
+    """A :class:`~callfs.cli.two_way.background.Transfer` in a pool. The end of the turn cancels it too."""
+
+    def __init__(self, pool: Pool, on_end: Callable[[], object], function: Callable[[], Outcome]) -> None:
+        self._call = calls.Call()
+        self._future = pool.submit(partial(self._run, function))
+        self._future.add_done_callback(lambda _: on_end())
+
+    def _run(self, function: Callable[[], Outcome]) -> Outcome:
+        with calls.interruptible(self._call.cancel):
+            calls.current.set(self._call)
+            try:
+                return function()
+            except calls.Canceled:
+                return ContentChanged("its directory was renamed during the transfer")
+
+    def done(self) -> bool:
+        return self._future.done()
+
+    def result(self) -> Outcome:
+        return self._future.result()
+
+    def cancel(self) -> None:
+        self._call.cancel()
 
 
 class _FeedWaiter:

@@ -56,6 +56,16 @@ def test_an_incomplete_copy(laptop, remote, synced, choice):
     assert laptop.trash() == ([] if choice == "merge" else ["new"])
 
 
+def test_a_restored_state_that_has_got_the_same_inode(laptop, remote, synced):
+    database = laptop / ".callfs-sync/state.db"
+    with closing(sqlite3.connect(database)) as connection, connection:
+        query = "UPDATE settings SET value = 'another' WHERE key = ?"
+        assert connection.execute(query, (f"birth of {database.stat().st_ino}",)).rowcount == 1
+    (laptop / "a").unlink()
+    laptop.follow(laptop.refusal(), "merge")
+    assert laptop.agree() == synced
+
+
 def test_a_renamed_directory_goes_on(laptop, synced):
     laptop.root = laptop.root.rename(laptop.home / "renamed")
     (laptop / "a").unlink()

@@ -1,5 +1,6 @@
 """Scans of only the entries that inotify names, and transfers that overtake each other."""
 
+import math
 import os
 import shutil
 from contextlib import closing
@@ -117,3 +118,40 @@ def test_small_files_overtake_large_ones(laptop, remote):
     laptop.wait_until_well()
     assert remote.names() == {"note", "photo", "films", "films/kept", "films/up", "films/down"}
     assert (laptop.tree() == remote.tree(), process.poll()) == (True, None)
+
+
+@pytest.mark.slow
+def test_an_upload_follows_a_directory_that_is_renamed_elsewhere(laptop, remote):
+    remote.create("old/file")
+    laptop.watch_and_notify(setup=SLOW_LARGE_TRANSFERS)
+    (laptop / "old/large").write_text("l" * 2**21)
+    eventually(lambda: laptop.status()["transfers"], what="the transfer")
+    remote.client.move(remote / "old", remote / "new")
+    eventually((laptop / "new/large").exists, what="the move")
+    (laptop.home / "go").touch()
+    laptop.wait_until_well()
+    assert remote.names() == {"new", "new/file", "new/large"}
+
+
+@pytest.mark.slow
+def test_a_refused_large_file_does_not_hold_up_the_deletion_that_makes_room(admin, laptop, remote):
+    admin.set_policy(remote.root, quota={"bytes": 500_000})
+    remote.write("old", "o" * 300_000)
+    laptop.watch_and_notify()
+    (laptop / "new").write_text("n" * 300_000)
+    laptop.wait_for("quota")
+    (laptop / "old").unlink()
+    eventually(lambda: remote.names() == {"new"}, what="the upload")
+
+
+def test_a_large_file_that_keeps_changing_is_not_read_each_time(tmp_path, monkeypatch):
+    monkeypatch.setattr("callfs.cli.two_way.scan._REST_PER_READ", 10**6)
+    with closing(Inotify(str(tmp_path), lambda *_: False, lambda: None)) as events:
+        scanner = Scanner(Disk(str(tmp_path)), entries := Table(()), Excludes(), events)
+        (tmp_path / "video").touch()
+        for size, errors in ((2**24, set()), (2**24 + 1, {"video"})):
+            os.truncate(tmp_path / "video", size)
+            assert scanner.scan().errors.keys() == errors
+        monkeypatch.setattr("callfs.cli.two_way.scan._QUIET_SECONDS", 0)
+        assert scanner.retry_at < math.inf
+        assert (scanner.scan().errors, entries["video"].size) == ({}, 2**24 + 1)

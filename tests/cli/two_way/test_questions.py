@@ -95,14 +95,13 @@ def test_a_gradual_ruin_is_undone_while_both_run(pair, remote):
 
 
 def test_a_question_outlasts_a_restart_and_a_day(laptop, remote):
-    remote.create(*(names := numbered(12, "d/")))
+    remote.create(*(names := numbered(12, "d/")), "old/file")
     (laptop / "secret").write_text("excluded")
     process = laptop.watch_and_notify("--exclude", "secret")
-    before = laptop.tree()
     for batch in (names[:8], names[8:]):
         for name in batch:
             (laptop / name).unlink()
-        eventually(lambda: len(remote.names()) == 5, what="the first deletions")
+        eventually(lambda: len(remote.names()) == 7, what="the first deletions")
     laptop.wait_until_told("mass_change")
     eventually(lambda: "mass_change:" in (laptop / ".callfs-sync/status.json").read_text(), what="the record")
     process.kill()
@@ -110,13 +109,41 @@ def test_a_question_outlasts_a_restart_and_a_day(laptop, remote):
     laptop.watch_and_notify(
         "--exclude", "secret", setup=f"import time; now = time.time; time.time = lambda: now() + {DAY}"
     )
-    laptop.create("new")
-    eventually(lambda: "new" in remote.names(), what="the new file")
-    assert len(remote.names()) == 6
+    (laptop / "old").rename(laptop / "new")  # a round that moves a directory plans no deletions
+    eventually(lambda: "new" in remote.names(), what="the move")
+    laptop.create("later")
+    eventually(lambda: "later" in remote.names(), what="the new file")
+    assert len(remote.names()) == 8
     laptop.sync("--resolve", "merge")
-    assert laptop.tree() == {path: text for path, text in before.items() if path not in names[:8]} | {"new": "new"}
+    assert laptop.tree().keys() == {"d", *names[8:], "new", "new/file", "later", "secret"}
     assert "secret" not in remote.names()
     assert len(laptop.told()) == 1
+
+
+def test_a_confirmation_neither_accepts_nor_hides_local_damage(pair, remote):
+    laptop = pair[0]
+    remote.create(*(theirs := numbered(12, "theirs/")), *(own := numbered(14, "own/")))
+    process = laptop.watch_and_notify()
+    for name in theirs:
+        remote.write(name, "with tags")
+    message = laptop.wait_until_told("received")
+    overwrite(laptop, own[:10], "garbage")
+    eventually(lambda: all("garbage" in remote.read(name) for name in own[:10]), what="the first damage")
+    process.kill()
+    process.wait(10)
+    overwrite(laptop, own[10:], "garbage")
+    assert "10 more were already sent" in laptop.follow(message, "apply", status=5).stderr
+
+
+def test_files_that_the_first_sync_could_not_upload_count(admin, pair, remote):
+    laptop = pair[0]
+    laptop.create(*numbered(12, "d/"))
+    admin.set_policy(remote.root, quota={"bytes": 1})
+    laptop.sync(status=1)
+    admin.set_policy(remote.root, quota={"bytes": None})
+    laptop.watch_and_notify()
+    shutil.rmtree(laptop / "d")
+    laptop.wait_until_told("mass_change")
 
 
 def test_new_files_count_if_the_server_keeps_no_history(laptop, remote):

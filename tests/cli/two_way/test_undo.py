@@ -65,6 +65,39 @@ def test_a_ruin_with_new_names_is_undone(kept, laptop):
     assert laptop.agree() == before
 
 
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_a_ruin_in_two_steps_is_undone(kept, laptop, is_deleted):
+    laptop.create(*(names := numbered(16)))
+    before = laptop.agree()
+    for name in names[:10]:
+        (laptop / name).unlink() if is_deleted else (laptop / name).write_text("")
+    laptop.agree()
+    message = ruin(laptop, names)
+    (command,) = (each for each in advised(message) if each[0] == "rollback")
+    laptop.run(*command, "--trash-new")
+    laptop.follow(message, "server")
+    assert laptop.agree() == before
+
+
+def test_only_what_may_have_been_sent_counts(admin, laptop, remote, requests):
+    def crash():
+        raise KeyboardInterrupt
+
+    laptop.create(*(names := numbered(20)))
+    laptop.agree()
+    admin.set_policy(remote.root, quota={"bytes": 1000})
+    for name in names[:8]:
+        (laptop / name).write_text("refused" * 200)
+    laptop.sync(status=1)
+    for name in names[:16]:
+        (laptop / name).write_text(name if name in names[:8] else "edit")
+    requests.before["PUT"] = crash
+    laptop.sync("--jobs=1", status=1)
+    for name in names[8:]:
+        (laptop / name).write_text(name if name in names[:16] else "edit")
+    assert "4 of 20 files would be" in laptop.refusal()
+
+
 def test_files_from_after_an_ordinary_edit_get_their_own_rollback(kept, laptop):
     laptop.create(*(old := numbered(8, "old/")))
     before = laptop.agree()

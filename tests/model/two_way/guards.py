@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from tests.model.two_way import scenarios
 from tests.model.two_way.memory import MemoryWorld
+from tests.model.two_way.watching import WatchingWorld
 
 
 class Guard(NamedTuple):
@@ -72,7 +73,7 @@ GUARDS = {
     "the last copy survives concurrent deletions": Guard("journal", "removed.add(operation.old)", "pass", 1413),
     "operations are recorded first": Guard(
         "executor",
-        "state.pending.put(each.path, each)\n            state.commit()",
+        "state.pending.put(each.path, each)\n        state.commit()",
         "state.pending.put(each.path, each)",
         244,
     ),
@@ -129,6 +130,14 @@ GUARDS = {
     "a file that was moved back is touched": Guard(
         "planning.copies", ".ctime in (0, trees.local[path].ctime)", "", world=scenarios.EqualFilesMovedBack
     ),
+    "a running upload is not settled": Guard(
+        "journal", "if operation.path in running or any(", "if any(", world=WatchingWorld
+    ),
+    "unsent content stays in the trash": Guard(
+        "trash", "not (digest.hex() in state.unsent or", "not (False or", world=WatchingWorld
+    ),
+    "pinned content stays in the trash": Guard("trash", " and not row.is_pinned\n", "\n", world=WatchingWorld),
+    "a question holds back the changes": Guard("brake", "waiting += outgoing", "pass", world=WatchingWorld),
     "a private entry is withheld": Guard("privacy", "withheld.add(path)", "pass", 1),
     "new files are held": Guard("planning.holds", "return bool(withheld) and any(", "return False and any(", 153),
     "new files are held after a move": Guard(

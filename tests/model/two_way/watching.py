@@ -19,6 +19,7 @@ from callfs.cli.two_way.disk import STATE
 from callfs.cli.two_way.engine import Pass
 from callfs.cli.two_way.planning.values import Action, is_content
 from callfs.cli.two_way.scan import Scanner
+from callfs.client import ContentChanged
 from tests.model.two_way.memory import MemoryLaptop, MemoryWorld, WatchedDisk
 from tests.model.two_way.server import sha256
 
@@ -97,6 +98,10 @@ class _Transfer:
         if self._world.is_calm and self.function:
             self.run()
         return self._outcome is not None and (self._world.is_calm or self._world.random.random() < 0.5)
+
+    def cancel(self):
+        if self.function and self._world.random.random() < 0.7:
+            self.function = lambda: ContentChanged("canceled")
 
     def result(self):
         return self._outcome

@@ -233,6 +233,12 @@ class _Planner:
             if trees.remote[path].is_lost:
                 self._add(Action.UPLOAD, path)
             return
+        if path in self._last_copies and self._limits.withheld:
+            # Its original may have moved to a private name. As a new file, the next round can hold it.
+            self._void(path)
+            self._leave(path, None)
+            self._plan.needs_complete_view = True
+            return
         if base not in (local, remote) or path in self._last_copies:
             base = self._void(path)
         if local and local != base and self._is_held(path):
