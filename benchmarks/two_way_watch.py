@@ -56,6 +56,8 @@ def _watch(node: Daemon, directory: Path, stack: ExitStack, **variables: str) ->
     """Start a laptop that has a copy of the node's files, and wait for its first pass."""
     laptop = TwoWay(node, node.port, directory, TOP)
     copy_populated(laptop)
+    if not variables:
+        laptop.adopt()  # otherwise the slow first scan would put off the next
     variables |= dict.fromkeys(("HOME", "XDG_CONFIG_HOME", "XDG_STATE_HOME"), str(laptop.home))
     variables |= {"CALLFS_CLIENT_URL": node.origin, "CALLFS_CLIENT_KEY": node.keys[USER]}
     command = [sys.executable, "-m", "callfs", "sync", "--two-way", str(laptop.local), f":{TOP}", "--watch"]

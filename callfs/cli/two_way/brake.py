@@ -18,6 +18,7 @@ The brake maintains these settings of the state:
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
 from functools import partial
 from itertools import islice
 from typing import Any
@@ -119,10 +120,8 @@ class Brake:
     def is_mass_deletion(self, deleted: Collection[str], edited: Collection[str]) -> bool:
         """Return whether the local deletions make a mass change, and the edits beside them are ordinary."""
         sent = self._counted("remote")
-        return (
-            len(deleted) > len(edited)
-            and not self._is_mass(set(edited))
-            and ("asked" in self._state.settings or self._is_mass({*deleted, *edited, *sent}))
+        return len(edited) <= min(ALWAYS_ALLOWED, len(deleted) // 4) and (
+            "asked" in self._state.settings or self._is_mass({*deleted, *edited, *sent})
         )
 
     def allowed(
@@ -228,6 +227,7 @@ class Brake:
             done=len(counted - planned),
             total=len(paths) + self._spared(paths),
             is_deletion=2 * sum(not each.new for each in operations) > len(operations),
+            example=sorted(planned)[len(planned) // 2],
         )
 
     def _receive(self, operations: Sequence[Operation]) -> list[Operation]:
@@ -288,7 +288,8 @@ class Brake:
                 state.destroyed.put(f"local:{path}", now)
         elif not self.accepts_outgoing:
             # A file can be damaged in two steps, of which the first empties or deletes it.
-            if self._destroys(operation) or (operation.action is Action.UPLOAD and path in state.sent):
+            is_sent = self._destroys(operation) or (operation.action is Action.UPLOAD and path in state.sent)
+            if is_sent and not self._is_answered:
                 state.sent.put(path, Sent(operation.new, now))
             if self._counts(operation):
                 state.destroyed.put(f"remote:{path}", now)
@@ -303,7 +304,10 @@ class Brake:
         # Only durations come from the local clock. Whole hours keep the cached answer valid.
         age = _DAY + max(self._seconds() - state.settings.get("asked", self._rejected or self._seconds()), 0)
         start = (state.settings.get("server_time", 0) - age) // 3600 * 3600
-        return find_undo(self._server, paths, max(start, state.settings.get("answered", 0)))
+        undo = find_undo(self._server, paths, max(start, state.settings.get("answered", 0)))
+        return replace(
+            undo, new_files=sum(is_file(state.remote.get(each, NO_REMOTE).digest) for each in state.created)
+        )
 
     def finish(self, *, is_complete: bool) -> list[Question]:
         """
@@ -314,7 +318,7 @@ class Brake:
         state, found = self._state, []
         if is_complete:
             state.settings.put("established", True)
-        pinned = sum(state.received.values())
+        pinned = [path for path, is_displaced in state.received.items() if is_displaced]
         if self._outgoing:
             began, has_incoming = state.settings["asked"], bool(pinned or self._incoming)
             found.append(questions.outgoing(began, self._outgoing, self._undo(), has_incoming=has_incoming))
@@ -327,7 +331,7 @@ class Brake:
             size = sum(each.size for each in self._incoming)
             found.append(questions.no_room(state.settings["received"], len(self._incoming), size, self._outgoing))
         elif pinned:
-            found.append(questions.received(state.settings["received"], pinned, self._outgoing))
+            found.append(questions.received(state.settings["received"], len(pinned), min(pinned), self._outgoing))
         return found
 
 

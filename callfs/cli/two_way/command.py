@@ -20,7 +20,7 @@ from callfs.cli.two_way.directory import SyncDirectory, asking_sync, forget, tid
 from callfs.cli.two_way.disk import STATE, Disk
 from callfs.cli.two_way.engine import Context, Pass
 from callfs.cli.two_way.halts import Commands, Halt, Resolution
-from callfs.cli.two_way.locks import TURN, locked
+from callfs.cli.two_way.locks import TURN, AlreadyRunning, locked
 from callfs.cli.two_way.monitor import Monitor
 from callfs.cli.two_way.notifier import Notifier
 from callfs.cli.two_way.output import Output
@@ -84,7 +84,7 @@ def run(request: Request, failures: Failures) -> None:
     try:
         _sync(request, output, notifier, is_answer=running is not None)
     except Exception as error:
-        if notifier is not None:
+        if notifier is not None and not isinstance(error, AlreadyRunning):
             with failures.continuing("--notify"):
                 notifier.send("stopped", f"the sync has stopped: {format_error(output.explained(error))}")
         if isinstance(error, Halt):

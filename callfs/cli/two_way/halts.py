@@ -43,9 +43,13 @@ class Halt(ContentChanged):
         super().__init__(reason)
         self.choices = choices
 
+    def advice(self, commands: Commands) -> dict[str, str]:
+        """Return the effect of each command that resolves it."""
+        return {commands.with_option(option): effect for option, effect in self.choices.items()}
+
     def explained(self, commands: Commands, prefix: str = "") -> ContentChanged:
         """Return the error to report."""
-        advice = (f"To {effect}, run: {commands.with_option(option)}" for option, effect in self.choices.items())
+        advice = (f"To {effect}, run: {command}" for command, effect in self.advice(commands).items())
         return ContentChanged(". ".join((f"{prefix}{self}", *advice)))
 
 

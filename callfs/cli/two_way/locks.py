@@ -25,15 +25,19 @@ _PROBE_SECONDS = 0.2
 """The time for which to try a lock, because :func:`is_locked` holds it for a moment."""
 
 
+class AlreadyRunning(FileExistsError):
+    """Another process syncs the directory."""
+
+
 @contextmanager
 def locked(root: str, name: str, seconds: float = _PROBE_SECONDS) -> Iterator[None]:
-    """Hold a lock. Raise :class:`FileExistsError` if another process keeps it for some seconds."""
+    """Hold a lock. Raise :class:`AlreadyRunning` if another process keeps it for some seconds."""
     flags = os.O_RDONLY | (os.O_DIRECTORY if name == STATE else os.O_CREAT | os.O_NOFOLLOW)
     descriptor, deadline = os.open(os.path.join(root, name), flags, 0o600), time.monotonic() + seconds
     try:
         while not _try(descriptor, fcntl.LOCK_EX):
             if time.monotonic() >= deadline:
-                raise FileExistsError(f"another sync of {root} is running; stop it first, or use --dry-run")
+                raise AlreadyRunning(f"another sync of {root} is running; stop it first, or use --dry-run")
             time.sleep(_POLL_SECONDS)
         yield
     finally:

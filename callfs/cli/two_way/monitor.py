@@ -97,7 +97,18 @@ class Monitor:
             status = self._status
             self._causes = {kind: self._cause(kind, lines) for kind, lines in causes.items()}
             self._questions = {each.key: (each.kind, text) for each, text in texts}
-            status.waiting = [{"kind": each.kind, "files": each.files, "message": text} for each, text in texts]
+            status.waiting = [
+                {
+                    "kind": each.kind,
+                    "files": each.files,
+                    "message": str(each),
+                    "advice": [
+                        {"effect": effect, "command": command}
+                        for command, effect in each.advice(self._output.commands).items()
+                    ],
+                }
+                for each, _ in texts
+            ]
             status.transfers, status.is_busy, status.is_paused, self._pass_began = transfers, False, False, None
             if not (errors or transfers or any(each.holds_changes for each in questions)):
                 status.agreed_at = time.time()

@@ -31,10 +31,8 @@ class Notifier:
         except ValueError as error:
             raise UsageFailure(f"--notify is not a valid command: {error}") from None
         if not self._words or (program := shutil.which(os.path.expanduser(self._words[0]))) is None:
-            raise UsageFailure(
-                f"--notify needs a program that can be run, and '{next(iter(self._words), '')}' is none; "
-                "install it, or give its full path"
-            )
+            name = next(iter(self._words), "")
+            raise UsageFailure(f"--notify cannot run the program '{name}'; install it, or give its full path")
         self._program = program
         self._directory = os.path.abspath(directory)
 

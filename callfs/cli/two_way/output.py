@@ -42,7 +42,7 @@ class Output:
         self.failures = failures
         self.meter = ProgressMeter(visible=False)
         self._remote = remote
-        self._commands = commands
+        self.commands = commands
         self._lists_all = lists_all
         self._as_json = as_json
         self._counts: Counter[Action] = Counter()
@@ -98,7 +98,7 @@ class Output:
 
     def explained(self, error: Exception) -> Exception:
         """Return an error with the commands that resolve it, if there are any."""
-        return error.explained(self._commands) if isinstance(error, Halt) else error
+        return error.explained(self.commands) if isinstance(error, Halt) else error
 
     def fail(self, errors: Mapping[str, Exception]) -> None:
         """Report the entries that a single pass has left out."""

@@ -29,6 +29,7 @@ class Excess(NamedTuple):
     done: int
     total: int
     is_deletion: bool
+    example: str
 
 
 class Question(Halt):
@@ -58,29 +59,30 @@ class Question(Halt):
 
 def mass_change(remote: Excess | None, local: Excess | None, undo: Undo) -> Halt:
     """Return the halt for too many deletions and overwrites on either side."""
-    reasons, choices = [], {"--dry-run": "list those that wait", "--resolve apply": "accept them"}
+    reasons, choices = [], {"--dry-run": "list those that wait"}
     if remote is not None:
-        reason = f"{remote.waiting} of {remote.total} files would be deleted or overwritten on the server"
-        reasons.append(reason + _already_sent(undo))
-        choices |= _rollbacks(undo)
-        then = "then " if undo.rollbacks else ""
+        reasons.append(_amount(remote, "on the server") + _already_sent(undo))
         if remote.is_deletion:
             choices["--resolve merge"] = (
-                f"{then}get the deleted files back and keep your later work, {UNDOES_ROLLBACK}"
+                f"get back what you deleted by mistake and keep your later work, {UNDOES_ROLLBACK}"
             )
-            choices["--resolve server"] = f"instead {SERVER}"
-        else:
-            choices["--resolve server"] = then + SERVER
+        choices |= _rollbacks(undo)
+        choices["--resolve server"] = f"then {SERVER}" if undo.rollbacks else f"undo damage, {SERVER}"
     if local is not None:
-        reason = f"{local.waiting} of {local.total} files would be deleted or overwritten in this directory"
-        reasons.append(
-            reason
-            + f", and {local.done} more were within a day, whose old versions are in {TRASH}" * bool(local.done)
-        )
-        if remote is None:
-            choices["--resolve apply"] = "accept them, for example after a rollback"
+        done = f", and {local.done} more were within a day, whose old versions are in {TRASH}"
+        reasons.append(_amount(local, "in this directory") + done * bool(local.done))
+    choices["--resolve apply"] = "accept them if they are intended" + ", for example after a rollback" * (
+        remote is None
+    )
+    if local is not None:
         choices.setdefault("--resolve merge", MERGE)
     return Halt("; ".join(reasons), choices)
+
+
+def _amount(excess: Excess, side: str) -> str:
+    return (
+        f"{excess.waiting} of {excess.total} files would be deleted or overwritten {side}, such as {excess.example}"
+    )
 
 
 def outgoing(began: float, excess: Excess, undo: Undo, *, has_incoming: bool) -> Question:
@@ -109,14 +111,19 @@ def not_undone(undo: Undo) -> Question:
     return Question(NOT_UNDONE, 0, undo.files, reason, choices)
 
 
-def received(began: float, files: int, own: Excess | None) -> Question:
+def received(began: float, files: int, example: str, own: Excess | None) -> Question:
     """Return the question about a mass change from the server that was applied."""
     reason = (
-        f"a mass change from the server has deleted or overwritten {count_text(files, 'file')} here; the old "
+        f"a mass change from the server has deleted or overwritten {count_text(files, 'file')} here, such as "
+        f"{example}; the old "
         f"versions stay in {TRASH} until you confirm it"
     )
     return Question(
-        RECEIVED, began, files, reason, {"--resolve apply": f"confirm it{_with_own(own)}"} | _find_device(began)
+        RECEIVED,
+        began,
+        files,
+        reason,
+        {"--resolve apply": f"confirm it if it was intended or a rollback{_with_own(own)}"} | _find_device(began),
     )
 
 
@@ -139,12 +146,13 @@ def _with_own(own: Excess | None) -> str:
 
 def _find_device(began: float) -> dict[str, str]:
     since = utc_time(datetime.fromtimestamp(int(began), UTC) - timedelta(days=7))
-    return {f"rollback --list-devices --to {since}": "see which device has made it, so that you can roll that back"}
+    effect = "find the key for a rollback if it was damage, as Devices in the web UI does too"
+    return {f"rollback --list-devices --to {since}": effect}
 
 
 def _already_sent(undo: Undo) -> str:
     if not undo.files:
-        return ", and none was sent so far"
+        return f", and none was sent so far{_gaps(undo)}"
     return f", and {undo.files} more were already sent within a day, which no --resolve undoes{_gaps(undo)}"
 
 
@@ -163,13 +171,14 @@ def _gaps(undo: Undo) -> str:
             f"; this key has also deleted or overwritten {count_text(undo.earlier, 'other file')}, so use an "
             "earlier time if Devices in the web UI shows that the damage began earlier"
         )
+    if undo.new_files:
+        text += (
+            f"; {count_text(undo.new_files, 'new file')} from this laptop would stay, so delete any unwanted ones"
+        )
     return text
 
 
 def _rollbacks(undo: Undo) -> dict[str, str]:
-    first = (
-        "undo what was sent if it was damage, with this key's other changes since then (--dry-run previews it, and "
-        "--trash-new also removes its new files)"
-    )
-    effects = (first, *["then undo the same for the older files"] * len(undo.rollbacks))
+    first = "undo damage that was sent, with all of this key's other changes since then"
+    effects = (first, *["then do the same for the older files"] * len(undo.rollbacks))
     return {f"rollback {options}": effect for options, effect in zip(undo.rollbacks, effects, strict=False)}

@@ -34,7 +34,7 @@ class Status:
     :ivar is_busy: whether it has not finished its first pass, or the current one takes a while.
     :ivar is_paused: whether it has not finished a pass since it handed over its turn.
     :ivar transfers: the number of large transfers that are running or queued.
-    :ivar waiting: the ``kind``, ``files`` and ``message`` of each question.
+    :ivar waiting: the ``kind``, ``files``, ``message`` and ``advice`` of each question.
     :ivar errors: the ``path``, ``message`` and ``since`` of the first errors. An empty path stands for the sync.
     :ivar told: the notifications that were delivered, and whose cause has not ended.
     """
@@ -80,7 +80,9 @@ def write_status(root: str, status: Status) -> None:
 def show_status(root: str, *, as_json: bool) -> bool:
     """Print the status of a directory's sync, and return whether all is well."""
     if not os.path.exists(os.path.join(root, DATABASE)):
-        raise FileNotFoundError(f"{root} has no two-way sync; check the path, and that its disk is mounted")
+        raise FileNotFoundError(
+            f"{root} has no two-way sync; give the top of a synced directory, and mount its disk"
+        )
     status, is_running = read_status(root), is_locked(root, STATE)
     is_current = abs(time.time() - status.updated_at) < _MAX_AGE_SECONDS and (
         is_locked(root, TURN) or status.is_paused
@@ -121,7 +123,9 @@ def _lines(status: Status, *, is_running: bool, is_syncing: bool, is_well: bool)
         lines.append(f"Waiting: {count_text(status.transfers, 'large transfer')}")
     elif is_syncing and not status.errors:
         lines.append("Waiting: the changes of the current pass")
-    lines += (f"Waiting: {each['message']}" for each in status.waiting)
+    for each in status.waiting:
+        lines.append(f"Waiting: {each['message']}")
+        lines += (f"  To {step['effect']}, run: {step['command']}" for step in each["advice"])
     for each in status.errors:
         since = f" since {_local(each['since'])}" if each["since"] else ""
         lines.append(f"Failing{since}: {each['message']}")

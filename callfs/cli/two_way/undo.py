@@ -24,6 +24,7 @@ class Undo:
     :ivar rollbacks: the options of each ``callfs rollback``, in the order in which to run them.
     :ivar missing: the paths that these do not restore.
     :ivar earlier: the number of other files that the same key deleted or overwrote before.
+    :ivar new_files: the number of files that were created within a day, which a rollback leaves in place.
     :ivar is_known: whether the history could be read.
     """
 
@@ -31,6 +32,7 @@ class Undo:
     rollbacks: tuple[str, ...] = ()
     missing: tuple[str, ...] = ()
     earlier: int = 0
+    new_files: int = 0
     is_known: bool = True
 
 

@@ -35,6 +35,7 @@ _IDLE_PER_SCAN = 30
 """Without inotify, the ratio of the time between full scans to the CPU time of one."""
 _IDLE_PER_CHECK = 600
 """The same with inotify, which misses some changes, such as writes through a hard link or a memory map."""
+_MAX_CHECK_INTERVAL = 600.0
 _MIN_PASS_INTERVAL = 60.0
 """The time after which a pass runs without a known change. It retries errors, and notices a revoked share."""
 _MAX_DELAY = 30.0
@@ -181,7 +182,7 @@ class _Waiter:
         ended, cost = self.scanner.last_full
         if self._inotify is None or self._inotify.failure:
             return ended + max(_MIN_SCAN_INTERVAL, _IDLE_PER_SCAN * cost)
-        return ended + max(_MIN_PASS_INTERVAL, _IDLE_PER_CHECK * cost)
+        return ended + min(max(_MIN_PASS_INTERVAL, _IDLE_PER_CHECK * cost), _MAX_CHECK_INTERVAL)
 
 
 class _Transfer:

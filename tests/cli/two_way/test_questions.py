@@ -86,6 +86,8 @@ def test_a_gradual_ruin_is_undone_while_both_run(pair, remote):
     converge(ann.tree(), ben)
     overwrite(ann, names[10:], "garbage")
     message = ann.wait_until_told("mass_change")
+    lines = ann.run("sync", "--status", str(ann.root), status=1).stdout.splitlines()
+    assert [command for line in lines for command in advised(line)] == advised(message)
     (rollback,) = (each for each in advised(message) if each[0] == "rollback")
     ann.run(*rollback)
     assert "file-23 is now in the trash" in ann.follow(message, "server").stderr
@@ -152,7 +154,7 @@ def test_new_files_count_if_the_server_keeps_no_history(laptop, remote):
     laptop.create(*(names := numbered(12)))
     converge(before := laptop.tree(), laptop)
     overwrite(laptop, names, "garbage")
-    laptop.wait_until_told("mass_change")
+    assert "12 new files from this laptop would stay" in laptop.wait_until_told("mass_change")
     for name in names:
         (laptop / name).write_text(name)
     laptop.wait_until_well()
@@ -202,5 +204,5 @@ def test_an_answer_does_not_wait_for_a_stuck_pass(laptop):
     (laptop / "stuck").write_text("")
     laptop.sync("--resolve", "delete")
     assert laptop.status()["ok"]
-    for options in ((), ("--forget",), ("--watch",)):
+    for options in ((), ("--forget",), ("--watch", "--notify", "false")):
         assert "another sync" in laptop.refusal(*options)

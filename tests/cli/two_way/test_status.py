@@ -37,8 +37,11 @@ def test_the_status_after_single_passes(laptop):
         (["."], "Missing argument 'TARGET'"),
         (["--two-way", ".", ":/files", "--notify", "true"], "requires --two-way and --watch"),
         ([":/files", ".", "--watch", "--notify", "true"], "requires --two-way and --watch"),
-        (["--two-way", ".", ":/files", "--watch", "--notify", "no-such-program x"], "'no-such-program' is none"),
-        (["--two-way", ".", ":/files", "--watch", "--notify", ""], "needs a program"),
+        (
+            ["--two-way", ".", ":/files", "--watch", "--notify", "no-such-program x"],
+            "the program 'no-such-program'",
+        ),
+        (["--two-way", ".", ":/files", "--watch", "--notify", ""], "cannot run the program"),
         (["--two-way", ".", ":/files", "--watch", "--notify", "echo '"], "not a valid command"),
     ],
 )

@@ -60,6 +60,7 @@ def test_a_ruin_with_new_names_is_undone(kept, laptop):
     message = laptop.refusal()
     assert "10 more were already sent" in message
     assert "no rollback" not in message
+    assert "such as d/file-1" in message
     roll_back(laptop, message)
     laptop.follow(message, "server")
     assert laptop.agree() == before
@@ -166,8 +167,8 @@ def test_a_mistaken_deletion_keeps_later_work(laptop):
     laptop.create("new")
     message = laptop.refusal()
     assert "keep your later work, which undoes any rollback" in message
-    assert [each[-1] for each in advised(message)] == ["--dry-run", "apply", "merge", "server"]
-    laptop.follow(message, "merge")
+    assert [each[-1] for each in advised(message)] == ["--dry-run", "merge", "server", "apply"]
+    assert laptop.follow(message, "merge").stderr == ""
     assert (laptop.agree(), laptop.trash()) == (before | {"report": "finished", "new": "new"}, [])
 
 
