@@ -1,11 +1,10 @@
 """The code of earlier releases, which ``etc/dev/releases.txt`` lists. It comes from the Git history."""
 
-import atexit
 import compileall
+import fcntl
 import shutil
 import subprocess
-import tempfile
-from functools import cache
+import sys
 from pathlib import Path
 
 _REPOSITORY = Path(__file__).resolve().parents[2]
@@ -22,9 +21,22 @@ def extract_release(directory, version=PREVIOUS_RELEASE):
     return code
 
 
-@cache
 def _compiled(version):
-    """Return a directory with a release and its bytecode, which lasts as long as this process."""
+    """Return a directory with a release and its bytecode. All test processes of this environment share it."""
+    code = Path(sys.prefix, "releases", REVISIONS[version])
+    code.parent.mkdir(exist_ok=True)
+    with open(code.with_suffix(".lock"), "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not code.exists():
+            shutil.rmtree(unfinished := code.with_suffix(".new"), ignore_errors=True)
+            unfinished.mkdir()
+            subprocess.run(["tar", "-x", "-C", unfinished], input=_archive(version), check=True)
+            compileall.compile_dir(unfinished, quiet=1)  # otherwise all nodes of a cluster would do so at once
+            unfinished.rename(code)
+    return code
+
+
+def _archive(version):
     command = ["git", "archive", REVISIONS[version], "callfs", "twisted", "setup.cfg"]
     archive = subprocess.run(command, cwd=_REPOSITORY, capture_output=True, check=False)
     if archive.returncode:
@@ -32,9 +44,4 @@ def _compiled(version):
             f"cannot extract version {version}: {archive.stderr.decode().strip()}. "
             "Use a Git clone with its history; 'git fetch --unshallow' completes a shallow one."
         )
-    code = Path(tempfile.mkdtemp(prefix="callfs-release-"))
-    atexit.register(shutil.rmtree, code)
-    code.chmod(0o755)
-    subprocess.run(["tar", "-x", "-C", code], input=archive.stdout, check=True)
-    compileall.compile_dir(code, quiet=1)  # otherwise all nodes of a cluster would do so at once
-    return code
+    return archive.stdout

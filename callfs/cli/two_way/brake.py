@@ -81,6 +81,9 @@ class Brake:
         self._incoming: list[Operation] = []
         """The operations of a mass change from the server that do not fit on the disk."""
         self._expire()
+        if "established" not in state.settings and not state.sent:  # 0.6.0 has only counted
+            for path in self._counted("remote"):
+                state.sent.put(path, Sent(state.remote.get(path, NO_REMOTE).digest, seconds()))
 
     def _expire(self) -> None:
         state, now = self._state, self._seconds()
@@ -112,8 +115,6 @@ class Brake:
             return
         self._is_answered = True
         self._rejected = None if resolution is Resolution.APPLY else settings.get("asked")
-        for path in () if state.sent else self._counted("remote"):  # 0.6.0 has only counted
-            state.sent.put(path, Sent(state.remote.get(path, NO_REMOTE).digest, self._seconds()))
         state.destroyed.replace({})
         settings.put("asked", None)
 
@@ -299,8 +300,6 @@ class Brake:
         paths = [
             path for path, sent in state.sent.items() if state.remote.get(path, NO_REMOTE).digest == sent.digest
         ]
-        # 0.6.0 has only counted.
-        paths += () if state.sent else self._counted("remote")
         # Only durations come from the local clock. Whole hours keep the cached answer valid.
         age = _DAY + max(self._seconds() - state.settings.get("asked", self._rejected or self._seconds()), 0)
         start = (state.settings.get("server_time", 0) - age) // 3600 * 3600

@@ -1,6 +1,8 @@
 """The advice about a mass change undoes all of it, or says what is missing."""
 
 import shutil
+import sqlite3
+from contextlib import closing
 
 import pytest
 
@@ -37,7 +39,8 @@ def test_a_gradual_ruin_is_undone_by_the_advice(kept, remote, connect, new_lapto
     laptop.create(*(names := numbered(16)))
     before = laptop.agree()
     message = ruin(laptop, names)
-    assert "6 of 16 files would be deleted or overwritten on the server, and 10 more were already sent" in message
+    assert "6 of 16 files would be deleted or overwritten on the server" in message
+    assert "and 10 more were already sent" in message
     assert "--resolve merge" not in message
     (command,) = roll_back(laptop, message)
     assert command[2:4] == (["--key", key.id] if key else ["--user", "alice"])
@@ -125,6 +128,17 @@ def test_a_resolution_says_what_it_has_not_undone(kept, laptop, clock):
     assert "has not undone the deletions and overwrites of 10 files" in warning
     roll_back(laptop, warning)
     laptop.follow(warning, "apply")
+    assert laptop.agree() == before
+
+
+def test_what_an_earlier_version_has_sent_is_undone(kept, laptop):
+    laptop.create(*(names := numbered(12)))
+    before = laptop.agree()
+    ruin(laptop, names)
+    with closing(sqlite3.connect(laptop / ".callfs-sync/state.db")) as database:
+        database.executescript("DROP TABLE sent; DELETE FROM settings WHERE key IN ('asked', 'established')")
+    roll_back(laptop, message := laptop.refusal())
+    laptop.follow(message, "server")
     assert laptop.agree() == before
 
 
