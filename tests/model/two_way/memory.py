@@ -421,7 +421,7 @@ class MemoryWorld(World):
         errors = laptop.outcome if isinstance(laptop.outcome, dict) else {}
         for path, error in errors.items():
             if "only in case" in str(error):
-                self._end_collision(path)
+                self._end_collision(laptop, path)
             is_refused = REFUSED_NAME in path.split("/") or isinstance(error, PermissionError)
             if is_refused and not isinstance(error, Halt) and path in laptop.disk.files:
                 self.log(laptop.name, "moves away", path)
@@ -429,11 +429,14 @@ class MemoryWorld(World):
                 laptop.place.remove(path)
                 self.changes += 1
 
-    def _end_collision(self, path):
-        if path in self.server.nodes:
-            self.changes += 1
-            target = join(parent(path), f"renamed {self.changes}")
-            self._move(self.server_place, self.server.entries(), path, target)
+    def _end_collision(self, laptop, path):
+        if path not in self.server.nodes:
+            return
+        self.changes += 1
+        place, local = self.server_place, laptop.disk.spelled(path)
+        if self.server.is_withheld(path) and local in laptop.disk.files:  # its owner's laptop would create it again
+            place, path = laptop.place, local
+        self._move(place, place.entries(), path, join(parent(path), f"renamed {self.changes}"))
 
     def surviving(self):
         trashed = {file.content for laptop in self.laptops for file in laptop.disk.state_files.values()}

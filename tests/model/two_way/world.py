@@ -457,6 +457,7 @@ class World:
             target = place.spelled(target)
         if (
             source not in entries
+            or target.endswith(LITTER)
             or source in lineage(target)
             or (parent(target) and entries.get(parent(target), b"") is not None)
         ):

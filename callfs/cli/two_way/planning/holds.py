@@ -7,9 +7,9 @@ therefore held while a local copy of a private entry is being removed, and whene
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 
-from callfs.cli.two_way.planning.values import NO_LOCAL, UNMEASURED, Subtrees, Trees, is_file
+from callfs.cli.two_way.planning.values import NO_LOCAL, UNMEASURED, Subtrees, Trees, is_file, is_same_entry
 
 
 def updated_holds(
@@ -17,7 +17,7 @@ def updated_holds(
     held: Mapping[str, bytes],
     withheld: Subtrees,
     unknown: Subtrees,
-    unreadable: Iterable[str],
+    unreadable: Collection[str],
     has_withheld_changed: bool,
 ) -> dict[str, bytes]:
     """
@@ -32,7 +32,7 @@ def updated_holds(
     result = {path: digest for path, digest in held.items() if unknown.covers(path)}
     holds_all = (
         _has_withdrawn_entry(trees, withheld, unknown)
-        or (has_withheld_changed and _may_have_moved(trees, unknown))
+        or (has_withheld_changed and _may_have_moved(trees, unknown, Subtrees(unreadable)))
         or _has_held_changed(trees, held, unknown)
     )
     if holds_all:
@@ -64,10 +64,24 @@ def replaced_on_server(trees: Trees) -> Iterator[str]:
             yield path
 
 
-def _may_have_moved(trees: Trees, unknown: Subtrees) -> bool:
-    """Return whether an entry that has changed here may have become private under another name."""
-    paths = (path for path in replaced_on_server(trees) if not unknown.covers(path))
-    return any(not local or local not in (base, remote) for base, local, remote in map(trees.digests, paths))
+def _may_have_moved(trees: Trees, unknown: Subtrees, unreadable: Subtrees) -> bool:
+    """Return whether an entry that may have changed here may have become private under another name."""
+    return any(
+        unreadable.covers(path) or (not unknown.covers(path) and _has_changed_here(trees, path))
+        for path in replaced_on_server(trees)
+    )
+
+
+def _has_changed_here(trees: Trees, path: str) -> bool:
+    base, local, remote = trees.digests(path)
+    if not local or local not in (base, remote):
+        return True
+    # An equal file can take the name of one that was renamed and edited.
+    return (
+        local != remote
+        and bool(trees.base[path].identity)
+        and not is_same_entry(trees.base[path], trees.local[path])
+    )
 
 
 def _has_held_changed(trees: Trees, held: Mapping[str, bytes], unknown: Subtrees) -> bool:
