@@ -115,6 +115,7 @@ class _Desktop:
                     disk.files[path] = file._replace(origin=None)
         elif (node := self._world.server.nodes.get(target)) and node.id != origin:  # it may just have arrived
             self._world.secrets.pop(disk.files[source].content, None)
+            disk.files[source] = disk.files[source]._replace(origin=None)
         disk.rename(source, target)
         disk.sync_all()
 
@@ -405,6 +406,10 @@ class MemoryWorld(World):
             self._restore_at = None
             self.changes += 1
             self._restore(len(self._snapshots) - 1)
+
+    def _move(self, place, entries, source, target):
+        if place is not self.server_place or REFUSED_NAME not in target.split("/"):
+            super()._move(place, entries, source, target)
 
     def _converge(self):
         self.server.is_full = False
