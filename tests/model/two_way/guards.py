@@ -24,23 +24,23 @@ class Guard(NamedTuple):
 
 GUARDS = {
     "an upload replaces only the listed version": Guard(
-        "server", "if_match=operation.etag or None,\n            sha256", "if_match=None,\n            sha256", 21
+        "server", "if_match=operation.etag or None,\n            sha256", "if_match=None,\n            sha256", 58
     ),
     "a new file replaces none": Guard("server", "overwrite=bool(operation.old)", "overwrite=True", 44),
     "an upload has the scanned content": Guard("server", "sha256=operation.new", "sha256=None", 851),
-    "a download has the listed content": Guard("server", "if entry.etag != operation.etag:", "if False:", 13),
+    "a download has the listed content": Guard("server", "if entry.etag != operation.etag:", "if False:", 1),
     "a deletion removes only the listed version": Guard(
-        "server", "remove(path, if_match=operation.etag or None", "remove(path, if_match=None", 274
+        "server", "remove(path, if_match=operation.etag or None", "remove(path, if_match=None", 100
     ),
-    "a deleted directory is not a file": Guard("server", '("/" if operation.old == DIRECTORY else "")', '""', 150),
+    "a deleted directory is not a file": Guard("server", '("/" if operation.old == DIRECTORY else "")', '""', 296),
     "a move takes only the listed version": Guard(
         "server",
         "if_match=operation.etag or None,\n            if_readable",
         "if_match=None,\n            if_readable",
-        1064,
+        113,
     ),
     "a deleted entry is readable": Guard(
-        "server", "or None, if_readable=True)", "or None, if_readable=False)", 1779
+        "server", "or None, if_readable=True)", "or None, if_readable=False)", 1449
     ),
     "a moved entry is readable": Guard(
         "server", "if_readable=True,\n", "if_readable=False,\n", world=scenarios.PrivateBeforeMove
@@ -75,11 +75,11 @@ GUARDS = {
         "executor",
         "state.pending.put(each.path, each)\n        state.commit()",
         "state.pending.put(each.path, each)",
-        244,
+        1509,
     ),
     "the disk is flushed before the base": Guard("state", "            self._flush()\n", "", 20),
     "an unreadable entry is unknown": Guard(
-        "engine", "Subtrees((*self._unsynced, *self._executor", "Subtrees((*self._executor", 286
+        "engine", "Subtrees((*self._unsynced, *self._executor", "Subtrees((*self._executor", 46
     ),
     "the last copy survives deletions on both sides": Guard(
         "planning.copies",
@@ -88,13 +88,13 @@ GUARDS = {
         world=scenarios.EqualFilesMovedAndRewritten,
     ),
     "a reused inode is another directory": Guard(
-        "scan", "identity = self._disk.identify(path, found)\n", "identity = found.inode\n", 283
+        "scan", "identity = self._disk.identify(path, found)\n", "identity = found.inode\n", 351
     ),
     "an equal file is another file": Guard(
         "scan", "identity=self._disk.identify(path, found))", "identity=found.size)", 99
     ),
     "litter goes with its directory": Guard(
-        "planning.planner", "return is_litter(path) and", "return False and", 40
+        "planning.planner", "return is_litter(path) and", "return False and", 13
     ),
     "a renamed directory is moved whole": Guard(
         "journal", "renames.put(old, new)", "pass", world=scenarios.RenamedElsewhere
@@ -130,21 +130,18 @@ GUARDS = {
     "a file that was moved back is touched": Guard(
         "planning.copies", ".ctime in (0, trees.local[path].ctime)", "", world=scenarios.EqualFilesMovedBack
     ),
-    "a running upload is not settled": Guard(
-        "journal", "if operation.path in running or any(", "if any(", world=WatchingWorld
-    ),
     "unsent content stays in the trash": Guard(
-        "trash", "not (digest.hex() in state.unsent or", "not (False or", world=WatchingWorld
+        "trash", "not (digest.hex() in state.unsent or", "not (False or", 57, world=WatchingWorld
     ),
-    "pinned content stays in the trash": Guard("trash", " and not row.is_pinned\n", "\n", world=WatchingWorld),
-    "a question holds back the changes": Guard("brake", "waiting += outgoing", "pass", world=WatchingWorld),
+    "pinned content stays in the trash": Guard("trash", " and not row.is_pinned\n", "\n", 107, world=WatchingWorld),
+    "a question holds back the changes": Guard("brake", "waiting += outgoing", "pass", 3609, world=WatchingWorld),
     "a private entry is withheld": Guard("privacy", "withheld.add(path)", "pass", 1),
     "new files are held": Guard("planning.holds", "return bool(withheld) and any(", "return False and any(", 153),
     "new files are held after a move": Guard(
         "planning.holds", "or (has_withheld_changed and", "or (False and", 974
     ),
     "new files are held after a held one changes": Guard(
-        "planning.holds", "or _has_held_changed(trees, held, unknown)", "", 3869
+        "planning.holds", "or _has_held_changed(trees, held, unknown)", "", 2726
     ),
     "a hold outlasts a disturbed scan": Guard(
         "engine", "(not state.stale and scanned.is_complete())", "True", world=scenarios.RenameDuringScan

@@ -209,7 +209,9 @@ class MemoryLaptop(Laptop):
 
     def has_uploaded(self, path, file, node):
         """Tie a local file to its upload. An edit during the request continues a file that is shared by then."""
-        self.disk.set_origin(path, file, node.id)
+        others = self.world.server.nodes.keys() & self.disk.files.keys() - {path}
+        if all(self.disk.files[each].birth != file.birth for each in others):  # it may have replaced another since
+            self.disk.set_origin(path, file, node.id)
         if file.origin != node.id:
             self._end_descent(file.origin)
 
