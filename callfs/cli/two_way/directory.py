@@ -13,7 +13,7 @@ from time import monotonic, sleep
 
 from callfs.cli.files.failures import UsageFailure
 from callfs.cli.two_way import halts
-from callfs.cli.two_way.disk import DATABASE, INCOMING, STAGED, STATE, Disk
+from callfs.cli.two_way.disk import DATABASE, FORM_PROBE, INCOMING, STAGED, STATE, Disk
 from callfs.cli.two_way.executor import Observer
 from callfs.cli.two_way.locks import ANSWER, TURN, is_locked, locked
 from callfs.cli.two_way.state import Database, State
@@ -52,7 +52,7 @@ class SyncDirectory:
     def opened(self, *, uses_modes: bool) -> Iterator[Disk]:
         """Create what is missing, and lock the directory. A sync that cannot start leaves no state directory."""
         Path(self.root).mkdir(parents=True, exist_ok=True)
-        for name in (STATE, INCOMING, STAGED):
+        for name in (STATE, INCOMING, STAGED, FORM_PROBE):
             make_directories(Path(self.root, name))
         disk = Disk(self.root, uses_modes=uses_modes)
         with locked(self.root, STATE):
@@ -169,7 +169,7 @@ def _remove_unused(root: str) -> None:
     with suppress(OSError):
         for name in (STATUS, TURN, ANSWER):
             Path(root, name).unlink(missing_ok=True)
-        for name in (INCOMING, STAGED, STATE):
+        for name in (INCOMING, STAGED, FORM_PROBE, STATE):
             os.rmdir(os.path.join(root, name))
 
 

@@ -12,11 +12,12 @@ import signal
 import stat
 import sys
 import time
-from collections.abc import Collection, Iterator
+import unicodedata
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 
 from callfs.cli.files.failures import Skipped, UsageFailure
-from callfs.cli.files.local_tree import LocalTree
+from callfs.cli.files.local_tree import LocalTree, fold
 from callfs.cli.files.trees import join
 from callfs.cli.two_way import halts
 from callfs.cli.two_way.identity import read_identity
@@ -30,6 +31,8 @@ INCOMING = f"{STATE}/incoming"
 """The directory for downloads in progress."""
 STAGED = f"{STATE}/staged"
 """The directory for complete downloads, and for the files that they or deletions have displaced."""
+FORM_PROBE = f"{STATE}/probe-\N{LATIN SMALL LETTER E WITH ACUTE}"
+"""An empty directory. Looking it up in another Unicode form shows whether the disk tells the forms apart."""
 
 _NO_REPLACE, _EXCHANGE = (4, 2) if sys.platform == "darwin" else (1, 2)
 _RENAME = "renameatx_np" if sys.platform == "darwin" else "renameat2"
@@ -46,14 +49,15 @@ class Disk:
     A local directory. Paths are relative to it.
 
     :param uses_modes: whether modes say which entries are private.
-    :ivar ignores_case: whether names that differ only in case or Unicode form may be the same entry.
+    :ivar name_key: returns a key that is equal for the names that may be the same entry. It is ``None`` if the disk
+        tells all spellings apart.
     :ivar mount_points: those below the root, as of the last :meth:`check`.
     """
 
     def __init__(self, root: str, *, uses_modes: bool = True) -> None:
         self.root = root
         self.uses_modes = uses_modes
-        self.ignores_case = os.path.exists(os.path.join(root, STATE.upper()))
+        self.name_key = _find_name_key(root)
         self._tree = LocalTree(root)
         self._rename = getattr(ctypes.CDLL(None, use_errno=True), _RENAME, None)
         self._identity = self._identify()
@@ -124,7 +128,7 @@ class Disk:
             return 0, entries
         with self._open(path, os.O_DIRECTORY) as descriptor:
             own = os.fstat(descriptor)
-            if names is None or self.ignores_case:  # only a listing shows how a name is spelled
+            if names is None or self.name_key is not None:  # only a listing shows how a name is spelled
                 names = [name for name in os.listdir(descriptor) if names is None or name in names]
             for name in names:
                 try:
@@ -263,3 +267,14 @@ class Disk:
             # The tree would fail forever. The state is discarded too, and the next pass notes its entries again.
             self._tree = LocalTree(self.root)
             raise
+
+
+def _find_name_key(root: str) -> Callable[[str], str] | None:
+    if os.path.exists(os.path.join(root, STATE.upper())):
+        return fold
+    # Case-sensitive APFS still ignores the Unicode form, and so does ZFS with its normalization property.
+    return _decomposed if os.path.exists(os.path.join(root, _decomposed(FORM_PROBE))) else None
+
+
+def _decomposed(name: str) -> str:
+    return unicodedata.normalize("NFD", name)

@@ -306,7 +306,7 @@ class Pass:
             is_complete=is_complete,
             renames=state.renames,
             stays_excluded=partial(stays_excluded, context.excludes),
-            ignores_case=context.disk.ignores_case,
+            name_key=context.disk.name_key,
         )
 
     def _resolve(self, resolution: Resolution | None) -> None:

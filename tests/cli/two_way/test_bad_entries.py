@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 
-from callfs.cli.two_way.disk import Disk
+from callfs.cli.files.local_tree import fold
 from tests.support.mounts import SmallDisk
 
 
@@ -102,7 +102,7 @@ def test_a_file_that_is_open_for_writing_is_replaced_later(laptop, remote, only_
 
 
 def test_names_that_differ_only_in_case(laptop, remote, only_error, monkeypatch):
-    monkeypatch.setattr(Disk, "ignores_case", property(lambda _: True, lambda *_: None), raising=False)
+    monkeypatch.setattr("callfs.cli.two_way.disk._find_name_key", lambda _: fold)
     remote.create("D/other", "new")
     assert laptop.sync(status=1).stderr.count("differs from another only in case") == 2
     assert ((laptop / "new").exists(), (laptop / "D").exists()) == (True, False)

@@ -9,8 +9,9 @@ from urllib.request import urlopen
 
 import pytest
 
+from callfs.cli.files.local_tree import fold
 from callfs.cli.two_way import identity
-from callfs.cli.two_way.disk import Disk
+from callfs.cli.two_way.disk import FORM_PROBE
 from tests.cli.two_way.laptops import IDLE
 from tests.support.waiting import eventually
 
@@ -121,7 +122,7 @@ def test_a_directory_that_replaces_a_deleted_one_elsewhere_is_moved_whole(laptop
 
 @pytest.mark.parametrize("side", ["here", "there"])
 def test_a_rename_that_changes_only_the_spelling(laptop, remote, monkeypatch, side):
-    monkeypatch.setattr(Disk, "ignores_case", property(lambda _: True, lambda *_: None), raising=False)
+    monkeypatch.setattr("callfs.cli.two_way.disk._find_name_key", lambda _: fold)
     renames = {"photos": "Photos", "readme": "README", "empty": "Empty", "é": unicodedata.normalize("NFD", "é")}
     laptop.create("photos/one", "readme", "empty/", "é")
     laptop.agree()
@@ -135,6 +136,19 @@ def test_a_rename_that_changes_only_the_spelling(laptop, remote, monkeypatch, si
     assert laptop.sync("--dry-run").stderr == ""
     expected = {"Photos": None, "Photos/one": "edited there", "README": "edited here", "Empty": None}
     assert laptop.agree() == expected | {renames["é"]: "é"}
+
+
+@pytest.mark.parametrize("ignores_form", [False, True])
+def test_a_disk_may_ignore_the_unicode_form_but_not_the_case(laptop, remote, ignores_form):
+    laptop.agree()
+    if ignores_form:
+        assert (laptop / FORM_PROBE).is_dir()
+        (laptop / unicodedata.normalize("NFD", FORM_PROBE)).mkdir()
+    forms = {"é", unicodedata.normalize("NFD", "é")}
+    remote.create("a", "A", *forms)
+    done = laptop.sync(status=int(ignores_form))
+    assert done.stderr.count("only in case or Unicode form") == 2 * ignores_form
+    assert laptop.tree().keys() == {"a", "A"} | (set() if ignores_form else forms)
 
 
 def test_editing_two_equal_files_on_two_laptops_is_no_conflict(laptop, new_laptop, remote):

@@ -7,6 +7,7 @@ import os
 from itertools import count
 from typing import NamedTuple
 
+from callfs.cli.files.local_tree import fold
 from callfs.cli.files.trees import join, parent
 from callfs.cli.two_way.disk import INCOMING, STAGED, STATE
 from callfs.cli.two_way.planning.values import DIRECTORY, UNMEASURED, LocalEntry, weak_identity
@@ -60,6 +61,10 @@ class MemoryDisk:
         """The digests of all content that was ever on it."""
         self._is_noted = False
         self.sync_all()
+
+    @property
+    def name_key(self):
+        return fold if self.ignores_case else None
 
     def sync_all(self):
         self._durable = dict(self.files), dict(self.state_files)

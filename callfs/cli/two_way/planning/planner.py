@@ -24,7 +24,6 @@ from dataclasses import dataclass, field
 from enum import Enum
 from functools import cached_property
 
-from callfs.cli.files.local_tree import fold
 from callfs.cli.files.trees import lineage, parent
 from callfs.cli.two_way.planning.copies import last_copies
 from callfs.cli.two_way.planning.litter import is_litter
@@ -76,7 +75,7 @@ class Limits:
     :ivar is_complete: whether no entry can have been overlooked on either side.
     :ivar renames: see :mod:`~callfs.cli.two_way.planning.renames`.
     :ivar stays_excluded: returns whether an excluded entry would also be excluded at another path.
-    :ivar ignores_case: whether the disk takes names that differ only in case or Unicode form for the same entry.
+    :ivar name_key: see :attr:`callfs.cli.two_way.disk.Disk.name_key`.
     """
 
     excluded: Subtrees = field(default_factory=Subtrees)
@@ -87,7 +86,7 @@ class Limits:
     is_complete: bool = True
     renames: Mapping[str, str] = field(default_factory=dict)
     stays_excluded: Callable[[str, str], bool] = lambda path, new_path: True
-    ignores_case: bool = False
+    name_key: Callable[[str], str] | None = None
 
 
 @dataclass
@@ -139,7 +138,7 @@ class _Planner:
             differing.update(path for path in trees.local if limits.withheld.covers(path))
         paths = sorted(differing, reverse=True)
         del differing
-        spellings = find_spellings(trees, paths if limits.ignores_case else (), limits.excluded)
+        spellings = find_spellings(trees, paths, limits.excluded, limits.name_key)
         moving = self._move_whole(paths, spellings)
         colliding = {*spellings.collisions, *spellings.pairs, *spellings.pairs.values()}
         for path in colliding:
@@ -370,17 +369,19 @@ class _Planner:
     def _free_name(self, path: str, reason: str) -> str:
         """Return an unused name beside a path."""
         taken = (*self._trees, self._plan.base, self._limits.unknown)
+        key = self._limits.name_key or str
         return next(
             name
             for name in conflict_names(path, self._label, reason)
-            if all(name not in each for each in taken) and fold(name) not in self._folded_names
+            if all(name not in each for each in taken) and key(name) not in self._folded_names
         )
 
     @cached_property
     def _folded_names(self) -> set[str]:
         """The names like those of :meth:`_free_name` that the disk would not allow in another spelling."""
-        paths = (*self._trees.local, *self._trees.remote) if self._limits.ignores_case else ()
-        return {fold(path) for path in paths if "(" in path}
+        if (key := self._limits.name_key) is None:
+            return set()
+        return {key(path) for path in (*self._trees.local, *self._trees.remote) if "(" in path}
 
     def _has_directory(self, path: str, *, on_server: bool) -> bool:
         return not path or self._trees.digests(path)[2 if on_server else 1] == DIRECTORY

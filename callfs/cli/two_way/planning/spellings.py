@@ -1,12 +1,11 @@
-"""Finds the names that a disk takes for the same entry, because it ignores case and Unicode form."""
+"""Finds the names that a disk takes for the same entry, because it ignores case or Unicode form."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from itertools import chain
 from typing import NamedTuple
 
-from callfs.cli.files.local_tree import fold
 from callfs.cli.files.trees import parent
 from callfs.cli.two_way.planning.values import Subtrees, Trees
 
@@ -23,21 +22,26 @@ class Spellings(NamedTuple):
     collisions: Subtrees
 
 
-def find_spellings(trees: Trees, paths: Iterable[str], excluded: Subtrees) -> Spellings:
+def find_spellings(
+    trees: Trees, paths: Iterable[str], excluded: Subtrees, name_key: Callable[[str], str] | None
+) -> Spellings:
     """
     Return the names that are the same local entry as another.
 
     :param paths: the paths that differ. The disk has only one spelling, so the other is missing there.
+    :param name_key: see :attr:`callfs.cli.two_way.disk.Disk.name_key`.
     """
+    found = Spellings({}, Subtrees())
+    if name_key is None:
+        return found
     missing = [
         path for path in paths if path in trees.remote and not (path in trees.local or excluded.covers(path))
     ]
-    groups: dict[tuple[str, str], set[str]] = {_key(path): set() for path in missing}
+    groups: dict[tuple[str, str], set[str]] = {_key(path, name_key): set() for path in missing}
     directories = {directory for directory, _ in groups}
     for path in chain(trees.local, trees.remote) if groups else ():
-        if parent(path) in directories and (key := _key(path)) in groups and not excluded.covers(path):
+        if parent(path) in directories and (key := _key(path, name_key)) in groups and not excluded.covers(path):
             groups[key].add(path)
-    found = Spellings({}, Subtrees())
     for group in groups.values():
         local, remote = group & trees.local.keys(), group & trees.remote.keys()
         if len(local) == len(remote) == 1 and local != remote:
@@ -47,6 +51,6 @@ def find_spellings(trees: Trees, paths: Iterable[str], excluded: Subtrees) -> Sp
     return found
 
 
-def _key(path: str) -> tuple[str, str]:
+def _key(path: str, name_key: Callable[[str], str]) -> tuple[str, str]:
     directory, _, name = path.rpartition("/")
-    return directory, fold(name)
+    return directory, name_key(name)
