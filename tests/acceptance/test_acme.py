@@ -53,11 +53,19 @@ def pebble(tmp_path):
 @pytest.fixture
 def node(start_daemon, pebble):
     """A daemon that has not been started. Its clients accept any certificate."""
-    daemon = start_daemon({"server": {**pebble.settings(), "workers": WORKERS}}, start=False)
+    daemon = start_daemon({"server": {**pebble.settings(), "workers": 1}}, start=False)
     # A command that wrongly contacts this URL must not look it up in the real DNS.
     daemon.write_config({"instance_discovery": {"advertise_url": f"https://{daemon.host}:{daemon.port}"}})
     daemon.trust = ssl._create_unverified_context
     return daemon
+
+
+@pytest.fixture
+def _workers(node):
+    node.write_config({"server": {"workers": WORKERS}})
+
+
+with_workers = pytest.mark.usefixtures("_workers")
 
 
 def finding(node):
@@ -110,6 +118,7 @@ def seconds(text):
     return datetime.fromisoformat(text).timestamp()
 
 
+@with_workers
 def test_first_certificate(node, pebble):
     pebble.start()
     quic = {"enable_quic": True, "quic_listen_addr": f"{node.host}:{node.port}"}
@@ -150,6 +159,7 @@ def test_first_certificate(node, pebble):
     assert "There are now 2 accounts" not in pebble.log()
 
 
+@with_workers
 def test_renewal_and_outage(node, pebble):
     pebble.lifetime_seconds = 15
     pebble.start()
@@ -194,6 +204,7 @@ def test_renewal_and_outage(node, pebble):
     assert 'callfs_alarm{name="certificate",severity="warning"} 1.0' not in metrics(node)
 
 
+@with_workers
 def test_name_does_not_resolve(node, pebble):
     pebble.start().set_resolves(DOMAIN, False)
     assert "not running" in command(node, "status").stdout
@@ -250,7 +261,6 @@ def test_challenge_port(node, pebble):
 
 def test_silent_ca(node, pebble):
     """The node serves and redirects while it waits, stops without waiting, and counts the interrupted order."""
-    node.write_config({"server": {"workers": 1}})
     with socket.create_server((node.host, pebble.port)) as silent:
         silent.settimeout(60)
         node.start()
@@ -271,7 +281,6 @@ def test_silent_ca(node, pebble):
 
 def test_damaged_files_and_another_ca(node, pebble, tmp_path):
     pebble.start()
-    node.write_config({"server": {"workers": 1}})
     node.wrapper = (sys.executable, "-m", "tests.support.unit_sandbox", str(UNITS / "callfs.service"))
     node.start()
     wait_for(node, "valid")
@@ -314,7 +323,6 @@ def test_the_advertised_host_gets_no_secret(node):
 
 def test_backup_export_and_restore(node, pebble):
     pebble.start()
-    node.write_config({"server": {"workers": 1}})
     node.start()
     wait_for(node, "valid")
     certificate = presented(node, pebble.trust())
@@ -346,6 +354,7 @@ def test_backup_export_and_restore(node, pebble):
 
 
 @pytest.mark.parametrize("key", ["listen_addr", "acme_listen_addr"])
+@with_workers
 def test_socket_from_systemd(node, pebble, key):
     pebble.start()
     node.write_config({"server": {key: "systemd:domain=INET:name=callfs.socket"}})

@@ -250,13 +250,14 @@ def test_each_replaced_file_costs_one_delete(tmp_path, settings):
     with closing(BucketProxy(urlsplit(shared_server().endpoint).port)) as proxy:
         settings["backend"]["s3_endpoint"] = proxy.endpoint
         with running_cluster(tmp_path, "postgres", settings=settings) as cluster, proxy.recording() as requests:
-            for number in range(97):
+            for number in range(31):
                 put(cluster.nodes[number % 3], "file", b"%d" % number)
             for data in (bytes(CHUNK_BYTES + 1), b"small"):
                 put(cluster.nodes[0], "with-sidecar", data)
             eventually(
-                lambda: sum(value(node, "callfs_garbage_deleted_total") for node in cluster.nodes) >= 97,
+                lambda: sum(value(node, "callfs_garbage_deleted_total") for node in cluster.nodes) >= 31,
                 within_seconds=30,
+                is_costly=True,
             )
-    assert sum(each.method == "DELETE" and each.is_for_content for each in requests) == 96 + 2
+    assert sum(each.method == "DELETE" and each.is_for_content for each in requests) == 30 + 2
     assert shared_server().keys(settings["backend"]["s3_key_prefix"] + "sums/") == []

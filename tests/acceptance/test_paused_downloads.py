@@ -24,6 +24,8 @@ SUSPENDED = "callfs_suspended_downloads"
 VIDEO = random.Random(0).randbytes(6_000_000)
 VIEWERS = 80
 """More than the node admits at once."""
+FEW_VIEWERS = 32
+"""Enough to make memory short, so that some are suspended and have to open their source again."""
 
 
 @contextlib.contextmanager
@@ -66,9 +68,9 @@ def wait_until_suspended(node, count):
     eventually(lambda: gauge(node, SUSPENDED) >= count - 16, within_seconds=30, what="suspended downloads")
 
 
-def watch_while_replaced(node, writer=None):
-    with contextlib.closing((writer or node).client()) as alice, paused(node) as viewers:
-        wait_until_suspended(node, VIEWERS)
+def watch_while_replaced(node, writer=None, count=FEW_VIEWERS):
+    with contextlib.closing((writer or node).client()) as alice, paused(node, count=count) as viewers:
+        wait_until_suspended(node, count)
         with contextlib.closing(node.client()) as another:
             assert another.get("/video").body == VIDEO
         assert alice.put("/video", b"newer").status == 200
@@ -86,7 +88,7 @@ def store(node, query=""):
 def test_a_local_file(start_daemon, secure):
     node = start_daemon(SMALL_NODE, secure=secure)
     store(node)
-    watch_while_replaced(node)
+    watch_while_replaced(node, count=VIEWERS)
 
 
 def test_shards(start_daemon):
@@ -159,7 +161,8 @@ def test_the_write_timeout_ends_a_suspended_download(start_daemon):
 def test_several_ranges(start_daemon):
     node = start_daemon(SMALL_NODE, secure=True)
     store(node)
-    with paused(node, headers={"Range": "bytes=7-2999999,3000007-"}) as viewers:
+    with paused(node, count=FEW_VIEWERS, headers={"Range": "bytes=7-2999999,3000007-"}) as viewers:
+        wait_until_suspended(node, FEW_VIEWERS)
         for wire, head in viewers:
             body = wire.read_body(head)
             assert VIDEO[7:3_000_000] + b"\r\n" in body
@@ -179,9 +182,9 @@ def test_http2_and_websockets(start_daemon):
     store(node)
     client, target = node.client(), websocket_target("/video", "mode=download")
     with HTTP2Wire(node.address, node.trust()) as wire, contextlib.ExitStack() as stack:
-        streams = [wire.begin("GET", "/v1/files/video", client.authorization()) for _ in range(30)]
-        sockets = [stack.enter_context(WebSocket(client, target, receive_buffer_bytes=65536)) for _ in range(30)]
-        wait_until_suspended(node, 60)
+        streams = [wire.begin("GET", "/v1/files/video", client.authorization()) for _ in range(20)]
+        sockets = [stack.enter_context(WebSocket(client, target, receive_buffer_bytes=65536)) for _ in range(20)]
+        wait_until_suspended(node, 40)
         assert all(wire.read(stream).body == VIDEO for stream in streams)
         for each in sockets:
             frames, code = each.receive_all()

@@ -128,8 +128,8 @@ def test_a_failed_upgrade_is_undone(released):
     # The old program is run by hand while the upgrade waits for its first start.
     machine.run(f"systemctl stop callfs; {UPGRADE}; test -e {COPY}/saved")
     machine.run(f"{AS_SERVICE} /opt/callfs/previous/bin/callfs server > by-hand.log 2>&1 & old=$!")
-    machine.wait_for("callfs put large /by-hand")
-    machine.run("kill $old; wait $old")
+    machine.wait_for("curl -fsS --cacert /etc/callfs/self-signed.crt https://files.example.org/health/ready")
+    machine.run("callfs put large /by-hand; kill $old; wait $old")
     fail(machine, UPGRADE.replace(" --install-only", ""), 1, ROLLED_BACK)
     assert_serves(machine, OLD, "by-hand")
 
