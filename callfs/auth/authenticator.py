@@ -21,7 +21,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from callfs.auth import token_format
-from callfs.auth.browser_session import BrowserSessions, stored_key_cookie
+from callfs.auth.browser_session import BrowserSessions, StoredKeyCookie, stored_key_cookie
 from callfs.auth.rate_limit import RateLimiter, client_key
 from callfs.auth.root_password import RootPassword
 from callfs.auth.signing_secrets import SigningSecrets
@@ -139,7 +139,8 @@ class Authenticator:
     :class:`RootPassword`.
 
     The coroutines raise :class:`RateLimited` if the address has sent too many invalid credentials, and
-    :class:`callfs.errors.MetadataUnavailable` if they need an account that cannot be read at the moment.
+    :class:`callfs.errors.MetadataUnavailable` if they need an account that cannot be read at the moment. The
+    methods whose names start with ``cached`` accept the same credentials, but never wait or count a failure.
 
     :param keys: the accepted keys, updated in place when the configuration is reloaded.
     :param now: returns the current wall-clock timestamp.
@@ -201,6 +202,19 @@ class Authenticator:
             self.note_use(principal)
         return principal
 
+    def cached_owner(self, key: str, client_address: str) -> Principal | None:
+        """Return the result of :meth:`authenticate` for a user's valid key, unless that needs the store."""
+        principal = self._keys.principal(key)
+        if principal is not None:
+            is_open = self.is_open_to(principal.user, client_address)
+            return self._users.cached_principal(principal.user) if is_open else None
+        key_id = key_id_of(key)
+        credential = None if key_id is None else self._users.cached_credential(key_id)
+        if credential is None or not _is_secret_of(key, credential):
+            return None
+        self.note_use(credential.principal)
+        return credential.principal
+
     def is_token(self, credential: str) -> bool:
         """Return whether a bearer credential is meant as a token. It need not be valid."""
         if credential in self._tokens:
@@ -213,16 +227,41 @@ class Authenticator:
 
         :raises AuthenticationFailed: the token is not authentic, or has invalid claims.
         """
-        known = self._tokens.get(text)
-        if known is not None and known.credential is self._users.cached_credential(known.key_id):
-            self.note_use(known.principal)
-            return known.principal
+        if (principal := self._verified_holder(text)) is not None:
+            return principal
         try:
             token = token_format.parse(text)
         except AuthenticationFailed:
             self.count_failure(client_address)
             raise
-        credential = await self._signer_of(token, client_address)
+        return self._accept(text, token, await self._signer_of(token, client_address))
+
+    def cached_holder(self, text: str) -> Principal | None:
+        """
+        Return the result of :meth:`verify_token` for an authentic token, unless that needs the store.
+
+        :raises AuthenticationFailed: the token is malformed. This is not counted as a failure.
+        """
+        if (principal := self._verified_holder(text)) is not None:
+            return principal
+        token = token_format.parse(text)
+        credential = self._users.cached_credential(token.key_id)
+        if credential is None or not self._is_signed_by(token, credential):
+            return None
+        return self._accept(text, token, credential)
+
+    def _verified_holder(self, text: str) -> Principal | None:
+        known = self._tokens.get(text)
+        if known is None or known.credential is not self._users.cached_credential(known.key_id):
+            return None
+        self.note_use(known.principal)
+        return known.principal
+
+    def _is_signed_by(self, token: token_format.UnverifiedToken, credential: Credential) -> bool:
+        key = self._keys.signing.signing_key(token.key_id, credential.key)
+        return key is not None and token.is_signed_by(key)
+
+    def _accept(self, text: str, token: token_format.UnverifiedToken, credential: Credential) -> Principal:
         principal = replace(credential.principal, token=token.limits())
         if len(self._tokens) >= _MAX_CACHED_TOKENS:
             self._tokens.clear()
@@ -235,8 +274,7 @@ class Authenticator:
             token.key_id, client_key(client_address)
         )
         if credential is not None:
-            key = self._keys.signing.signing_key(token.key_id, credential.key)
-            if key is not None and token.is_signed_by(key):
+            if self._is_signed_by(token, credential):
                 return credential
         elif any(token.is_signed_by(derive_signing_key(each, token.key_id)) for each in self._keys.signing.masters):
             # This is no guess, and one outdated page can send hundreds.
@@ -261,11 +299,23 @@ class Authenticator:
         credential = self._users.cached_credential(key_id) or await self._lookups.find(
             key_id, client_key(client_address)
         )
-        if credential is not None and self._keys.sessions.is_signed(cookie, credential.key.digests):
-            self.note_use(credential.principal)
-            return credential.principal
-        self.count_failure(client_address)
-        return None
+        if (reader := self._session_owner(cookie, credential)) is None:
+            self.count_failure(client_address)
+        return reader
+
+    def cached_reader(self, cookies: Sequence[str]) -> Principal | None:
+        """Return the result of :meth:`verify_session` for a valid cookie, unless that needs the store."""
+        reader = self._keys.sessions.principal(cookies, self._now())
+        if reader is not None:
+            return self._users.cached_principal(reader.user)
+        cookie = stored_key_cookie(cookies, self._now())
+        return None if cookie is None else self._session_owner(cookie, self._users.cached_credential(cookie.key_id))
+
+    def _session_owner(self, cookie: StoredKeyCookie, credential: Credential | None) -> Principal | None:
+        if credential is None or not self._keys.sessions.is_signed(cookie, credential.key.digests):
+            return None
+        self.note_use(credential.principal)
+        return credential.principal
 
     async def verify_key(self, user: str, key: str, client_address: str) -> Principal | None:
         """
@@ -300,7 +350,18 @@ class Authenticator:
         credential = self._users.cached_credential(key_id) or await self._lookups.find(
             key_id, client_key(client_address)
         )
-        if credential is None or not (secrets := signing.of_key(key_id, credential.key)):
+        return self._with_secrets(key_id, credential)
+
+    def cached_signer(self, access_key: str) -> tuple[Principal, Sequence[str]] | None:
+        """Return the result of :meth:`find_signer`, or ``None`` if that needs the store."""
+        if secrets := self._keys.signing.of_user(access_key):
+            principal = self._users.cached_principal(access_key)
+            return None if principal is None else (principal, secrets)
+        key_id = stored_key_id(access_key)
+        return None if key_id is None else self._with_secrets(key_id, self._users.cached_credential(key_id))
+
+    def _with_secrets(self, key_id: str, credential: Credential | None) -> tuple[Principal, Sequence[str]] | None:
+        if credential is None or not (secrets := self._keys.signing.of_key(key_id, credential.key)):
             return None
         return credential.principal, secrets
 
@@ -355,9 +416,12 @@ class Authenticator:
         credential = self._users.cached_credential(key_id) or await self._lookups.find(
             key_id, client_key(client_address)
         )
-        if credential is not None:
-            digest = digest_of(token)
-            for stored in credential.key.digests:
-                if hmac.compare_digest(digest, stored):
-                    return credential.principal
-        return None
+        return credential.principal if credential is not None and _is_secret_of(token, credential) else None
+
+
+def _is_secret_of(key: str, credential: Credential) -> bool:
+    digest = digest_of(key)
+    for stored in credential.key.digests:  # noqa: SIM110 (a generator is slower)
+        if hmac.compare_digest(digest, stored):
+            return True
+    return False

@@ -20,6 +20,8 @@ from callfs.web.s3.auth.authenticator import S3Authenticator
 from callfs.web.s3.front_end import S3FrontEnd
 from callfs.web.s3.health import HealthChecks
 from callfs.web.s3.request import S3Services, S3Settings
+from callfs.web.s3.short_reads import ObjectReader
+from callfs.web.server.http.short_path import ShortPath
 from callfs.web.server.site import CallFSSite
 
 
@@ -41,12 +43,16 @@ class S3Api:
         tls: ServerTLS | None,
         readiness: ReadinessCheck,
         queues: Queues,
+        short_path: ShortPath | None,
     ) -> None:
         self._services = S3Services(
             filesystem=filesystem, settings=_settings(config), now=CLOCK.likeliest, clock=reactor, jobs=jobs
         )
         checks = HealthChecks(self._services, readiness, config.backend.default_backend)
-        front_end = S3FrontEnd(self._services, S3Authenticator(self._services, authenticator, queues), checks)
+        signatures = S3Authenticator(self._services, authenticator, queues)
+        front_end = S3FrontEnd(self._services, signatures, checks)
+        if short_path is not None:
+            short_path.readers[front_end] = ObjectReader(self._services, short_path.files, signatures)
         self.listener: Factory = site.add_listener(front_end, None if tls is None else HTTP1TLS(tls))
 
     def reload(self, config: Config) -> None:

@@ -75,7 +75,8 @@ class LocalDisk:
 
     :param root: the data directory. It is locked and verified before any blob is accessed.
     :param growing: the storage for the content of resumable uploads.
-    :param raw_backend: ``blobs`` without encryption and metrics instrumentation. It must not read or write content.
+    :param raw_backend: ``blobs`` without encryption and metrics instrumentation. It must not write content, and
+        only :class:`callfs.fs.cached_reads.CachedReads` reads through it.
     :param watch: monitors whether the disk accepts uploads.
     """
 

@@ -5,6 +5,7 @@ The users' file operations, built on :mod:`callfs.storage`, the metadata store a
 - ``session``: the file operations of one principal
 - ``types``, ``context``: their arguments and results, and their dependencies
 - ``read``, ``write/``: open a file, and write one
+- ``cached_reads``: reads of small files that need no wait
 - ``admission``: the checks of a write's decision, before its content has arrived
 - ``handles/``: files that stay open and are changed in place
 - ``failed_replacements``: keeps rclone from deleting a file that it has failed to replace

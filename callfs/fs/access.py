@@ -47,6 +47,11 @@ def checked(access: Access, path: str, level: Level) -> Inode:
     return access.inode
 
 
+def relies_on_grants(principal: Principal) -> bool:
+    """Return whether a principal's reads are probably allowed by grants, and not by the ownership rule."""
+    return principal.is_restricted or bool(principal.groups)
+
+
 async def find_readable(context: FileContext, principal: Principal, path: str, with_content: bool) -> StoredFile:
     """
     Return the inode at ``path`` if it is readable or a waypoint. Raises the errors of :func:`require_level`.
@@ -54,8 +59,8 @@ async def find_readable(context: FileContext, principal: Principal, path: str, w
     :param with_content: whether to fetch inline content too, if that takes no further query.
     """
     metadata = context.metadata
-    # One query settles the common case that the ownership rule allows the read. Members of groups rely on grants.
-    if not (principal.is_restricted or principal.groups) and is_in_scope(principal, path):
+    # One query settles the common case that the ownership rule allows the read.
+    if not relies_on_grants(principal) and is_in_scope(principal, path):
         if with_content:
             found = await metadata.get_with_content(path, principal)
         else:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import TypeVar
+from collections.abc import Callable, Mapping, Sequence
+from typing import Protocol, TypeVar
 
 import msgspec
 from twisted.internet.defer import Deferred
@@ -70,6 +70,20 @@ class StoredFile(msgspec.Struct, frozen=True):
 
 StoredChain = tuple[Sequence[Inode], bytes | None]
 """The existing inodes along a path, root first, and the inline content of the last one if it was fetched."""
+
+
+class ImmediateReads(Protocol):
+    """
+    The reads of a store that can answer without waiting. Each returns ``None`` if it might have to wait, or fails.
+
+    They see every commit that was acknowledged before the call, and are not counted in the metrics.
+    """
+
+    def chains_now(self, wanted: Sequence[str]) -> Mapping[str, StoredChain] | None:
+        """Return the inodes along each path, with its inline content. Missing and very deep paths are left out."""
+
+    def records_now(self, start: str, end: str, limit: int) -> Sequence[Row] | None:
+        """See :meth:`IMetadataStore.records`."""
 
 
 class BlobScan(msgspec.Struct, frozen=True):

@@ -57,6 +57,9 @@ class Metrics(MetricRegistry):
             "method",
             "path",
         )
+        self._short_reads = self._counter(
+            "callfs_http_short_reads_total", "Reads of small files that took the short path."
+        )
         self._internal_requests = self._counters(
             "callfs_internal_requests_total", "Completed requests from peers.", "method", "path", "status_code"
         )
@@ -276,6 +279,10 @@ class Metrics(MetricRegistry):
         method = bounded_method(method)
         self._http_requests[method, route, str(status)].inc()
         self._http_seconds[method, route].observe(seconds)
+
+    def short_reads(self, count: int) -> None:
+        """Count the requests that the short path has answered."""
+        self._short_reads.inc(count)
 
     def internal_request(self, method: str, route: str, status: int) -> None:
         """Record a completed request from a peer. ``route`` is the route's pattern."""

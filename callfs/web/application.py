@@ -26,7 +26,7 @@ from callfs.web.routing import PATH, Access, RouteEntry, entries_of, route_table
 T = TypeVar("T")
 
 _TRANSFER_METHODS = ("GET", "HEAD", "PUT", "POST")
-_NO_CAPTURES: Mapping[str, str] = MappingProxyType({})
+NO_CAPTURES: Mapping[str, str] = MappingProxyType({})
 
 
 class Target(msgspec.Struct, frozen=True):
@@ -65,7 +65,7 @@ class Match(msgspec.Struct, frozen=True):
         path, directory_expected = ROOT, False
         if PATH in self.entry.captures:
             path, directory_expected = from_url(self.raw.get(PATH, "").encode("latin-1"))
-        captured = _NO_CAPTURES if len(self.raw) == 1 and PATH in self.raw else _non_path_captures(self.raw)
+        captured = NO_CAPTURES if len(self.raw) == 1 and PATH in self.raw else _non_path_captures(self.raw)
         return Target(path, directory_expected, captured)
 
 

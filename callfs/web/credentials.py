@@ -62,6 +62,16 @@ class RequestAuthenticator:
             raise AuthenticationFailed(_describe_malformed(authorization))
         return await authenticator.authenticate(key, client_address, internal, self._needs_account(head))
 
+    def cached_sender(self, head: RequestHead, client_address: str, secure: bool) -> Principal | None:
+        """Return the result of :meth:`authenticate` for a read of a file, unless it would wait or fail."""
+        if (authorization := head.headers.get("authorization")) is not None:
+            key = bearer_token(authorization)
+            return None if key is None else self._authenticator.cached_owner(key, client_address)
+        if "cookie" in head.headers and may_read_by_cookie(head):
+            cookies = cookie_values(head.headers["cookie"], cookie_name(head.host, secure))
+            return self._authenticator.cached_reader(cookies)
+        return None
+
     async def reauthenticate(self, authorization: str | None) -> Principal:
         """Verify an ``Authorization`` header that was accepted earlier. A revoked key is not counted as a guess."""
         return await self._authenticator.authenticate(bearer_token(authorization or "") or "", None)

@@ -36,7 +36,7 @@ from callfs.backends.localfs.fsync import DirectoryFsync
 from callfs.backends.localfs.labels import replace_path, write_shard_label
 from callfs.backends.localfs.layout import BlobLayout
 from callfs.backends.localfs.partial_uploads import LocalPartialUploadStore
-from callfs.backends.localfs.reader import LocalBlobReader
+from callfs.backends.localfs.reader import LocalBlobReader, read_cached_start
 from callfs.backends.localfs.sidecar_files import delete_sidecar, read_sidecar, write_sidecar
 from callfs.backends.localfs.staged_file import Disk, StagedFile
 from callfs.backends.localfs.syncfs import SyncfsFlusher
@@ -173,6 +173,19 @@ class LocalBackend:
         except CallFSError as error:
             return fail(error)
         return release_if_cancelled(self._open(path), lambda reader: reader.close())
+
+    def read_cached(self, blob_id: str) -> bytes | None:
+        """Return the cached start of a small blob's file, or ``None``. The caller verifies that it is complete."""
+        try:
+            fd = self._opener.open(self._layout.blob_path(blob_id)) if is_blob_id(blob_id) else None
+            if fd is None:
+                return None
+            try:
+                return read_cached_start(fd)
+            finally:
+                os.close(fd)
+        except OSError:
+            return None
 
     def read_sidecar(self, blob_id: str) -> Deferred[bytes | None]:
         """See :meth:`ISidecarBackend.read_sidecar`. A sidecar in the page cache is returned immediately."""

@@ -19,6 +19,15 @@ INLINE_BYTES = 276 * 1024
 _page_cache = CachedReader(INLINE_BYTES)
 
 
+def read_cached_start(fd: int) -> bytes:
+    """
+    Return as much of the start of a file as is in the page cache, up to :data:`INLINE_BYTES`.
+
+    :raises OSError: nothing is cached, or the file cannot be read in this way.
+    """
+    return _page_cache.read(fd, 0, INLINE_BYTES)
+
+
 @implementer(ICachedReader)
 class LocalBlobReader:
     """

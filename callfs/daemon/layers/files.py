@@ -33,6 +33,7 @@ from callfs.fs.handles.table import Handles
 from callfs.fs.thumbnails.cache import Cache
 from callfs.fs.thumbnails.decoder import Decoder
 from callfs.fs.thumbnails.generator import Generator
+from callfs.fs.thumbnails.recent import RecentThumbnails
 from callfs.fs.thumbnails.service import Thumbnails
 from callfs.fs.users import Users
 from callfs.fs.webhooks.addresses import AddressGuard
@@ -68,6 +69,7 @@ def build_files(
         config.backend.localfs_root_path, config.thumbnails.cache_size, partial(disk_low_bytes, config.server)
     )
     generator = _build_thumbnail_generator(runtime, context, cache)
+    recent = RecentThumbnails(reactor, config.thumbnails.cache_size)
     filesystem = Filesystem(
         context,
         link_secrets=encode_secrets(config.auth.single_use_link_secret),
@@ -81,7 +83,7 @@ def build_files(
             adapters.store, feed, sender, wall_clock, secrets.token_bytes, lambda: jobs().dispatcher.kick()
         ),
         handles=Handles(context, build_scratch_space(config, disk, context.jobs)),
-        thumbnails=Thumbnails(generator, processes.procedure) if config.thumbnails.enabled else None,
+        thumbnails=Thumbnails(generator, processes.procedure, recent) if config.thumbnails.enabled else None,
     )
     queries = runtime.query_threads()
     on_key_change = partial(_discard_outdated_thumbnails, cache, context, queries)

@@ -23,12 +23,15 @@ from callfs.daemon.process import CLOCK, random_source, wall_clock
 from callfs.daemon.tls.acme_challenges import ChallengeFrontEnd
 from callfs.daemon.tls.certificates import Certificates
 from callfs.daemon.tls.server_tls import ServerTLS
+from callfs.fs.cached_reads import CachedReads
 from callfs.fs.filesystem import Filesystem
+from callfs.metadata.sqlite.store import SqliteStore
 from callfs.storage.context import StorageContext
 from callfs.web.cors import CorsPolicy
 from callfs.web.front_end import RestFrontEnd
 from callfs.web.internal.enrollment import EnrollmentResource
 from callfs.web.login.front_end import PasswordFrontEnd
+from callfs.web.rest.files.short_reads import FileReader
 from callfs.web.rest.system import (
     PublicMetricsResource,
     ReadinessCheck,
@@ -36,8 +39,10 @@ from callfs.web.rest.system import (
 from callfs.web.server.http.context import SiteSettings
 from callfs.web.server.http.forwarded import TrustedProxies
 from callfs.web.server.http.front_end import FrontEnd, FrontEnds
+from callfs.web.server.http.short_path import ShortPath
 from callfs.web.server.site import CallFSSite
 from callfs.web.tokens.front_end import TokenFrontEnd
+from callfs.web.tokens.short_reads import TokenReader
 from callfs.web.tus.front_end import TusFrontEnd
 from callfs.web.webdav.front_end import WebdavFrontEnd
 from callfs.web.websocket.connection import ConnectionLimits
@@ -96,10 +101,14 @@ def build_protocols(
     ]
     transfers = _build_websocket_transfers(config, runtime, certificates, filesystem, lambda: site.settings)
     new_site = partial(_build_site, config, runtime, certificates, auth)
+    tokens, *others = _front_ends(config, auth.authenticator, transfers)
+    rest = RestFrontEnd()
+    short_path = _build_short_path(runtime, adapters, filesystem, auth, rest, tokens)
     site: CallFSSite = new_site(
         [processes.wrap_resource(each) for each in resources],
-        _front_ends(config, auth.authenticator, transfers),
+        [tokens, *others, rest],
         certificates.server,
+        short_path,
     )
 
     s3_api = peer_listener = sftp_listener = challenge_listener = None
@@ -117,6 +126,7 @@ def build_protocols(
             certificates.server,
             check,
             runtime.queues,
+            short_path,
         )
     if certificates.for_peers is not None:
         peer_listener = site.add_listener(None, certificates.for_peers)
@@ -133,7 +143,7 @@ def build_protocols(
         enrollment=enrollment,
         transfers=transfers,
         site=site,
-        metrics_site=new_site([PublicMetricsResource(render)], [], None),
+        metrics_site=new_site([PublicMetricsResource(render)], [RestFrontEnd()], None, None),
         s3_api=s3_api,
         peer_listener=peer_listener,
         sftp_listener=sftp_listener,
@@ -174,7 +184,7 @@ def _build_websocket_transfers(
 
 
 def _front_ends(config: Config, authenticator: Authenticator, transfers: WebSocketTransfers) -> list[FrontEnd]:
-    """Return the front ends that take precedence over that of the REST API."""
+    """Return the front ends that take precedence over that of the REST API, starting with that for tokens."""
     without_tokens = (
         WebSocketFrontEnd(transfers.upgrade),
         WebdavFrontEnd(authenticator, config.server.basic_over_http),
@@ -194,6 +204,20 @@ def _front_ends(config: Config, authenticator: Authenticator, transfers: WebSock
     return [tokens, *front_ends]
 
 
+def _build_short_path(
+    runtime: Runtime, adapters: Adapters, filesystem: Filesystem, auth: Auth, rest: FrontEnd, tokens: FrontEnd
+) -> ShortPath | None:
+    """Return the short path for reads, unless they have to wait for a database server or for other nodes."""
+    store, disk = adapters.raw_store, adapters.disk
+    if not isinstance(store, SqliteStore):
+        return None
+    files = CachedReads(filesystem.context, store, None if disk is None else disk.raw_backend.read_cached)
+    short_path = ShortPath(files, runtime.metrics)
+    short_path.readers[rest] = reader = FileReader(filesystem, files, auth.credentials)
+    short_path.readers[tokens] = TokenReader(auth.authenticator, reader, CLOCK.for_credentials)
+    return short_path
+
+
 def _build_site(
     config: Config,
     runtime: Runtime,
@@ -202,6 +226,7 @@ def _build_site(
     resources: list[object],
     front_ends: list[FrontEnd],
     tls: ServerTLS | None,
+    short_path: ShortPath | None,
 ) -> CallFSSite:
     return CallFSSite(
         resources,
@@ -212,9 +237,10 @@ def _build_site(
         now=wall_clock,
         pool=runtime.pools.sendfile,
         token_bytes=random_source(),
-        front_ends=[*front_ends, RestFrontEnd()],
+        front_ends=front_ends,
         tls=tls,
         memory=runtime.memory,
+        short_path=short_path,
     )
 
 

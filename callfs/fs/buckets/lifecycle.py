@@ -149,6 +149,10 @@ class Lifecycles:
         principal = await users.resolve(lifecycle.user, lifecycle.key_id) if is_same else None
         return None if principal is None else replace(principal, via="job")
 
+    def cached_rules(self, path: str) -> Sequence[Rule] | None:
+        """Return the result of :meth:`recent_rules`, or ``None`` if that needs a lookup."""
+        return self._cached.get(path) if self._context.clock.seconds() < self._cached_until else None
+
     async def recent_rules(self, path: str) -> Sequence[Rule]:
         """Return a bucket's enabled rules as of the last second, so that most requests need no lookup."""
         if (now := self._context.clock.seconds()) >= self._cached_until:

@@ -11,6 +11,7 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 
 from callfs.errors import ContentLost, NotAFile, ServerBusy, ServiceUnavailable, UnsupportedMediaType
 from callfs.fs.thumbnails.generator import Generator
+from callfs.fs.thumbnails.recent import RecentThumbnails
 from callfs.fs.thumbnails.types import MAX_SOURCE_BYTES, Order, Thumbnail, Variant, decode_result, encode
 from callfs.model import Inode
 from callfs.runtime import requesters
@@ -41,9 +42,13 @@ class Thumbnails:
 
     :param generator: this process's generator. It is used only in the main process.
     :param in_main_process: see :meth:`callfs.daemon.process_model.ProcessModel.procedure`.
+    :param recent: the thumbnails that this process has in memory.
     """
 
-    def __init__(self, generator: Generator, in_main_process: Callable[[str, Procedure], Procedure]) -> None:
+    def __init__(
+        self, generator: Generator, in_main_process: Callable[[str, Procedure], Procedure], recent: RecentThumbnails
+    ) -> None:
+        self.recent = recent
         self._generator = generator
         self._request = in_main_process("thumbnail", self._handle_request)
         # Canceling a call has no effect in another process.
@@ -60,6 +65,8 @@ class Thumbnails:
         :raises ServerBusy: the client got no turn.
         :raises ContentLost: the file's content is lost.
         """
+        if (recent := self.recent.get(order.key)) is not None:
+            return recent
         call_id = f"{os.getpid()}-{next(self._numbers)}"
         try:
             reply = await requesters.queued(self._request(encode((call_id, order))), requesters.current())
@@ -71,6 +78,7 @@ class Thumbnails:
             if result.kind == "busy":
                 raise ServerBusy(result.reason)
             raise _ERRORS[result.kind](f"no thumbnail: {result.reason}")
+        self.recent.add(order.key, result)
         return result
 
     @returns_deferred

@@ -10,7 +10,7 @@ extends it.
 - ``transaction``, ``transaction_cache``: command execution within a transaction, and its read and write cache
 - ``facts``, ``effects``: the SQL implementation of decision facts and effects
 - ``readers``, ``queries``, ``search``: the read connections and their queries
-- ``disk_waits``: decides whether a short query may run on the reactor thread
+- ``disk_waits``, ``residency``: decide whether a short query may run on the reactor thread
 - ``statements``, ``rows``: SQLite-specific statements, and conversion between rows and frozen values
 - ``foreign_entries``: recomputes the foreign entry counts after an upgrade or an import
 - ``database_file``: opening, validating and upgrading the database file

@@ -7,6 +7,9 @@ time. Queries therefore go to a thread in three cases:
 - The disk rotates.
 - A query has recently waited for the disk.
 - There are few queries. The disk may have spun down then, and the threads cost little.
+
+The short path for reads cannot use a thread. In the third case, it may still query a database that is known to be
+wholly in memory.
 """
 
 from __future__ import annotations
@@ -25,6 +28,8 @@ SPIN_UP_FACTOR = 6
 
 _SLOW_SECONDS = 0.004
 """Less than a seek, and more than a query takes on a solid-state disk."""
+_FURTHER_LOOKUP_SECONDS = 0.0005
+"""The time that each further lookup of a batch may add. It covers a few reads from a solid-state disk."""
 _STALLED_SECONDS = 0.5
 """A query this slow has waited for the disk, even if its file system does not count reads."""
 _DISTRUST_SECONDS = 60.0
@@ -33,6 +38,8 @@ _SPARE_PER_SECOND = 50
 """The rate at which queries go to a thread without a sign of a slow disk. They cost about 0.5% of a core."""
 _MAX_SPARE_SECONDS = 10.0
 """The idle time for which that allowance accumulates."""
+_MAX_BUSY_SECONDS = 0.1
+"""The time for which queries stay on the reactor thread after many batches."""
 _AWAKE_SECONDS = 30.0
 """How long the disk is certainly awake after the database was opened."""
 
@@ -59,15 +66,31 @@ class DiskWaits:
         if now >= self._spare_from:
             self._spare_from = max(self._spare_from, now - _MAX_SPARE_SECONDS) + 1 / _SPARE_PER_SECOND
 
-    def run(self, now: float, query: Callable[..., T], connection: object, args: Sequence[object]) -> T:
-        """Run a query on this thread, and note whether it has waited for the disk."""
+    def admit_batch(self, now: float, count: int, is_resident: Callable[[], bool]) -> bool:
+        """
+        Return whether some lookups may run on the reactor thread. If so, they use up the allowance for threads.
+
+        :param is_resident: returns whether the whole database is in memory.
+        """
+        if now < self._slow_until or (now >= self._spare_from and not is_resident()):
+            return False
+        if self._spare_from < (latest := now + _MAX_BUSY_SECONDS):
+            used = max(self._spare_from, now - _MAX_SPARE_SECONDS) + count / _SPARE_PER_SECOND
+            self._spare_from = min(used, latest)
+        return True
+
+    def run(
+        self, now: float, query: Callable[..., T], connection: object, args: Sequence[object], count: int = 1
+    ) -> T:
+        """Run a query that makes ``count`` lookups on this thread, and note whether it has waited for the disk."""
         if now > _blocks_read.recount_at:
             # Exclude the thread's earlier reads, such as imports. That is too costly for every query.
             _blocks_read.recount_at = now + _RECOUNT_SECONDS
             _has_read_from_disk()
         result = query(connection, *args)
         seconds = self._seconds() - now
-        if seconds > _SLOW_SECONDS and (_has_read_from_disk() or seconds > _STALLED_SECONDS):
+        limit_seconds = _SLOW_SECONDS + (count - 1) * _FURTHER_LOOKUP_SECONDS
+        if seconds > limit_seconds and (_has_read_from_disk() or seconds > _STALLED_SECONDS):
             self._slow_until = max(self._slow_until, now + seconds + _DISTRUST_SECONDS)
         return result
 

@@ -16,6 +16,8 @@ from functools import lru_cache
 from itertools import islice
 from typing import Any
 
+import msgspec
+
 from callfs import paths
 from callfs.metadata.export_format import InodeRecord, Record, batch_records, inline_data_blob_ids, with_contents
 from callfs.metadata.interfaces import (
@@ -72,6 +74,7 @@ def _by_depth(query: Callable[[int], str]) -> dict[tuple[int, bool], str]:
 _VISIBLE = _by_depth(statements.visible_by_names)
 _BY_NAMES = _by_depth(statements.by_names)
 _WITH_ANCESTORS = _by_depth(statements.with_ancestors)
+_NAMED_CHILDREN_WITH_CONTENT = statements.including_content(statements.NAMED_CHILDREN)
 _INODE_COLUMN_COUNT = 20
 
 
@@ -201,13 +204,49 @@ def get_chain(connection: sqlite3.Connection, path: str) -> Sequence[Inode]:
 
 def get_likely_chain(connection: sqlite3.Connection, path: str, with_content: bool) -> StoredChain:
     """Like :func:`get_chain`, but with one statement if the path exists, and with one more if it does not."""
+    return _existing_chain(connection, path, with_content) or (get_chain(connection, path), None)
+
+
+def _existing_chain(connection: sqlite3.Connection, path: str, with_content: bool) -> StoredChain | None:
+    """Return the inodes along a path if it exists, and if one statement can resolve it."""
     names = path.split("/")[1:]
     if path != paths.ROOT and len(names) <= MAX_JOINED_SEGMENTS:
         for row in connection.execute(_WITH_ANCESTORS[len(names), with_content], (ROOT, *names)).fetchall():
             columns = row[_INODE_COLUMN_COUNT : -1 if with_content else None]
             ancestors = _cached_directories(columns, paths.parent(path))
             return (*ancestors, inode_from_row(row, path)), row[-1] if with_content else None
-    return get_chain(connection, path), None
+    return None
+
+
+def existing_chains(connection: sqlite3.Connection, wanted: Sequence[str]) -> dict[str, StoredChain]:
+    """
+    Return the inodes along each path that exists, with the inline content. Very deep paths are left out.
+
+    All further entries of one directory share a statement, which more than halves the cost of each.
+    """
+    if len(wanted) == 1:
+        chain = _existing_chain(connection, wanted[0], True)
+        return {} if chain is None else {wanted[0]: chain}
+    names_by_directory: dict[str, list[str]] = {}
+    for path in wanted:
+        directory, _, name = path.rpartition("/")
+        names_by_directory.setdefault(directory, []).append(name)
+    found: dict[str, StoredChain] = {}
+    with snapshot(connection):
+        for directory, names in names_by_directory.items():
+            first = None
+            while names and first is None:
+                first = _existing_chain(connection, f"{directory}/{names.pop()}", True)
+            if first is None:
+                continue
+            *ancestors, inode = first[0]
+            found[inode.path] = first
+            if names:
+                parameters = pack_id(inode.parent_id), msgspec.json.encode(names).decode()
+                for row in connection.execute(_NAMED_CHILDREN_WITH_CONTENT, parameters).fetchall():
+                    path = f"{directory}/{row[2]}"
+                    found[path] = (*ancestors, inode_from_row(row, path)), row[-1]
+    return found
 
 
 @lru_cache(256)

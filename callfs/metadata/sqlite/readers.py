@@ -124,6 +124,20 @@ class Readers:
                 return self.threaded(query, *args)
             return fail(self._handle_error(error))
 
+    def immediate(self, count: int, is_resident: Callable[[], bool], query: Query[T], *args: Any) -> T | None:
+        """
+        Run a query that makes ``count`` short lookups, or return ``None`` if it might wait or fail.
+
+        :param is_resident: see :meth:`DiskWaits.admit_batch`.
+        """
+        lookups, now = self._lookups, time.monotonic()
+        if self._closed or lookups is None or not lookups.waits.admit_batch(now, count, is_resident):
+            return None
+        try:
+            return lookups.waits.run(now, query, self._inline, args, count)
+        except sqlite3.Error:
+            return None  # the ordinary query will meet the error again, and report it
+
     def page(self, limit: int, query: Query[Sequence[T]], *args: Any) -> Deferred[Sequence[T]]:
         """
         Run a paged query whose last argument is ``limit``.

@@ -37,8 +37,10 @@ class SharedSqliteStore(SqliteStore):
     async def open(self, importing: bool = False, expected_id: str | None = None) -> None:
         """Connect. The main process has already prepared the database and holds its lock."""
         self._file.check_location()
+        self._map("")
         self._readers = self._new_readers()
         self.store_id = self._readers.run_sync(_id)
+        self._map("-wal")
 
     def stop_changes(self) -> None:
         """See :class:`SqliteStore`."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import os
 import sqlite3
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -23,6 +23,7 @@ from callfs.metadata.commands import Command
 from callfs.metadata.export_format import Record
 from callfs.metadata.interfaces import BlobScan, IMetadataStore, StoredChain, StoreUnusable, UnfinishedImport
 from callfs.metadata.reads import StoreReads, after_hidden
+from callfs.metadata.records import Row
 from callfs.metadata.search import Found, Search
 from callfs.metadata.sqlite import queries, statements
 from callfs.metadata.sqlite.activation import activate, is_activated
@@ -30,6 +31,7 @@ from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.metadata.sqlite.disk import READ_ONLY_MESSAGE, DatabaseDisk, free_page_bytes, has_free_pages
 from callfs.metadata.sqlite.file_lock import FileLock
 from callfs.metadata.sqlite.readers import INLINE_ROWS, Lookups, Readers
+from callfs.metadata.sqlite.residency import MappedFile
 from callfs.metadata.sqlite.writer import CommandWriter
 from callfs.model import Inode, Principal
 from callfs.runtime.deferreds import gather_all, returns_deferred
@@ -99,6 +101,7 @@ class SqliteStore(StoreReads):
         self._lock = FileLock(real_path)
         self._readers: Readers | None = None
         self._writer: CommandWriter | None = None
+        self._mapped: list[MappedFile] = []
 
     @returns_deferred
     async def open(self, importing: bool = False, expected_id: str | None = None) -> None:
@@ -114,7 +117,9 @@ class SqliteStore(StoreReads):
                 self._reactor, self._pool, self._prepare, importing, expected_id
             )
             self._readers = self._new_readers()
+            self._map("-wal")
         except BaseException:
+            self._unmap()
             self._lock.release()
             raise
         if write_connection is not None:
@@ -185,6 +190,7 @@ class SqliteStore(StoreReads):
 
     def _open_database(self, importing: bool, expected_id: str | None) -> sqlite3.Connection | None:
         self._file.prepare(self._token_bytes, expected_id)
+        self._map("")
         connection = self._file.reader(may_wait=True)
         try:
             self.store_id = connection.execute("SELECT id FROM store").fetchall()[0][0]
@@ -219,6 +225,7 @@ class SqliteStore(StoreReads):
             await readers.close()
         if writer is not None:
             await writer.stop()
+        self._unmap()
         self._lock.release()
 
     @returns_deferred
@@ -281,6 +288,29 @@ class SqliteStore(StoreReads):
     def get_likely_chain(self, path: str, with_content: bool) -> Deferred[StoredChain]:
         """Return the existing inodes along a path that probably exists."""
         return self._inline(queries.get_likely_chain, path, with_content)
+
+    def chains_now(self, wanted: Sequence[str]) -> Mapping[str, StoredChain] | None:
+        """See :class:`callfs.metadata.interfaces.ImmediateReads`."""
+        return self._immediate(len(wanted), queries.existing_chains, wanted)
+
+    def records_now(self, start: str, end: str, limit: int) -> Sequence[Row] | None:
+        """See :class:`callfs.metadata.interfaces.ImmediateReads`."""
+        return self._immediate(1, queries.records, start, end, False, limit)
+
+    def _immediate(self, count: int, query: Callable[..., R], *args: Any) -> R | None:
+        return None if self._readers is None else self._readers.immediate(count, self._is_resident, query, *args)
+
+    def _is_resident(self) -> bool:
+        return bool(self._mapped) and all(each.is_resident() for each in self._mapped)
+
+    def _map(self, suffix: str) -> None:
+        """Map the database or its log. SQLite locks only the former, which must thus come before any connection."""
+        if self._lookups is not None:
+            self._mapped.append(MappedFile(Path(f"{self._file.path}{suffix}")))
+
+    def _unmap(self) -> None:
+        while self._mapped:
+            self._mapped.pop().close()
 
     def search(self, directory: str, after_path: str, step: Search) -> Deferred[Found]:
         """Take a step of a search. Most directories are small, so first try to finish without a thread."""

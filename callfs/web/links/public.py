@@ -25,7 +25,7 @@ from callfs.web.links.guard import LinkLimits
 from callfs.web.messages import Audience, Policy, Request, Response
 from callfs.web.parameters import parse_boolean
 from callfs.web.rest.files import directory_archive, download
-from callfs.web.rest.files.thumbnail import Via, is_thumbnail_request, thumbnail_response
+from callfs.web.rest.files.thumbnail import ThumbnailRead, Via, is_thumbnail_request
 from callfs.web.routing import Access, Operation, route
 from callfs.web.schemas import BYTES
 from callfs.web.semantics.disposition import Disposition
@@ -89,7 +89,7 @@ class PublicResource:
         self._limits.check_use(request.client_address, is_embedded=True)
         # Any other value of download has always been ignored here.
         disposition = Disposition(request.query("download") == "true")
-        return await thumbnail_response(self._filesystem, request, inode, Via.PUBLIC, disposition)
+        return await ThumbnailRead(self._filesystem, request, inode, Via.PUBLIC, disposition).response()
 
     async def _archive(self, request: Request, visitor: Principal, directory: Inode) -> Response:
         self._limits.check_use(request.client_address)

@@ -19,7 +19,7 @@ from callfs.web.links.guard import masked_errors
 from callfs.web.messages import BlobBody, Policy, Request, Response
 from callfs.web.rest.files import download as file_download
 from callfs.web.rest.files.directory_archive import Closed, archive_response
-from callfs.web.rest.files.thumbnail import Via, is_thumbnail_request, thumbnail_response
+from callfs.web.rest.files.thumbnail import ThumbnailRead, Via, is_thumbnail_request
 from callfs.web.semantics import conditional, ranges, representation
 from callfs.web.semantics.disposition import ATTACHMENT, name_of
 from callfs.web.server.http.response_body import memory_cost, prepare_body
@@ -81,7 +81,7 @@ class LinkTransfers:
         if found.link.terms.max_uses != UNLIMITED_USES and not self._links.counts_uses:
             raise ServiceUnavailable("thumbnails cannot be counted until all nodes have been upgraded")
         request.audit.path, request.audit.link_of = inode.path, found.link.created_by
-        response = await thumbnail_response(self._filesystem, request, inode, Via.LINK)
+        response = await ThumbnailRead(self._filesystem, request, inode, Via.LINK).response()
         if response.body and (use := await self._links.begin_use(found)) is not None:
             use.end(completed=True)
         return response

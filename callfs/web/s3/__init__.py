@@ -19,6 +19,7 @@ Preconditions accept both the S3 and the REST entity tag, so the transaction dec
 - ``encryption``: the header that demands or reports encryption, and a bucket's default
 - ``public_access``, ``policy_documents``: bucket policies, the public access block and the object ownership
 - ``objects``, ``copies``, ``deletes``, ``listing``: the operations on objects
+- ``short_reads``: the short path for downloads
 - ``multipart``, ``completion``: multipart uploads
 - ``post_form``, ``post_policy``, ``form_data``: uploads from HTML forms
 - ``versioning``, ``version_listing``, ``object_lock``: versions and their locks

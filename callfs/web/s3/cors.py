@@ -8,7 +8,10 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from callfs.errors import FileNotFound
-from callfs.model import Level
+from callfs.metadata.buckets.settings import BUCKET_SETTINGS, record_name, setting_names
+from callfs.metadata.interfaces import ImmediateReads
+from callfs.metadata.records import key_range
+from callfs.model import Inode, Level
 from callfs.publishing import VISITOR
 from callfs.web.messages import Response
 from callfs.web.s3 import keys
@@ -81,15 +84,20 @@ def _matches(pattern: str, text: str) -> bool:
 
 async def _rules(services: S3Services, name: str) -> list[Rule]:
     """Return the rules of a bucket, or else the default rule. Browsers apply them before anyone signs in."""
-    filesystem, origins = services.filesystem, services.settings.default_cors_origins
+    filesystem = services.filesystem
     try:
         stored = keys.is_bucket_name(name) and await filesystem.buckets.setting(
             await filesystem.buckets.find(VISITOR, "/" + name), _SETTING
         )
     except FileNotFound:
         stored = None
+    return _rules_in(services, stored or None)
+
+
+def _rules_in(services: S3Services, stored: bytes | None) -> list[Rule]:
     if stored:
         return _DECODER.decode(stored)
+    origins = services.settings.default_cors_origins
     # ETag is named because some libraries look for it, although the wildcard covers it.
     return [_DefaultRule(list(origins), list(_METHODS), ["*"], ["ETag", "*"])] if origins else []
 
@@ -104,7 +112,21 @@ async def response_headers(
     services: S3Services, bucket: str, method: str, headers: Mapping[str, str]
 ) -> dict[str, str]:
     """Return the CORS headers for the response to a request that has an ``Origin``."""
-    rules = await _rules(services, bucket)
+    return _response_headers(await _rules(services, bucket), method, headers)
+
+
+def cached_response_headers(request: S3Request, store: ImmediateReads, bucket: Inode) -> dict[str, str] | None:
+    """Return the result of :func:`response_headers`, or ``None`` if that needs a wait."""
+    stored = None
+    if _SETTING in setting_names(bucket):
+        rows = store.records_now(*key_range(BUCKET_SETTINGS.prefix + record_name(_SETTING, bucket.id)), 1)
+        if not rows:
+            return None
+        stored = BUCKET_SETTINGS.decode(rows)[0].value
+    return _response_headers(_rules_in(request.services, stored), request.method, request.headers)
+
+
+def _response_headers(rules: list[Rule], method: str, headers: Mapping[str, str]) -> dict[str, str]:
     found = _first_match(rules, headers["origin"], headers.get("access-control-request-method", method))
     return found or (_VARY if rules else {})
 

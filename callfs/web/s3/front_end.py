@@ -53,6 +53,28 @@ def _is_minio_api(address: keys.Address) -> bool:
     return address.bucket == "minio" and address.key.startswith(("admin/v", "kms/v"))
 
 
+def request_of(services: S3Services, incoming: Incoming, address: keys.Address, caller: Caller) -> S3Request:
+    """Return the request that an operation receives."""
+    head = incoming.head
+    return S3Request(
+        services=services,
+        principal=caller.principal if caller.principal.user else VISITOR,
+        method=head.method,
+        bucket=address.bucket,
+        key=address.key,
+        headers=caller.headers,
+        query=caller.query,
+        payload=caller.payload,
+        request_id=incoming.request_id,
+        audit=incoming.audit,
+        host=head.host,
+        secure=incoming.client_uses_tls(),
+        reserve_memory=incoming.reserve_memory,
+        is_virtual_host=address.is_virtual_host,
+        authenticate_form=caller.authenticate_form,
+    )
+
+
 class S3FrontEnd(FrontEnd):
     """
     The S3 API. It has a listener of its own, because bucket names would collide with the other routes.
@@ -126,22 +148,8 @@ class S3FrontEnd(FrontEnd):
             raise PermissionDenied("this request needs a signature")
         if query and head.method in ("PUT", "POST"):
             headers = with_copied_headers(headers, query, "X-Amz-Credential" in query_parameters(head.query))
-        request = S3Request(
-            services=services,
-            principal=principal if principal.user else VISITOR,
-            method=head.method,
-            bucket=address.bucket,
-            key=address.key,
-            headers=headers,
-            query=query,
-            payload=payload,
-            request_id=incoming.request_id,
-            audit=incoming.audit,
-            host=head.host,
-            secure=incoming.client_uses_tls(),
-            reserve_memory=incoming.reserve_memory,
-            is_virtual_host=address.is_virtual_host,
-            authenticate_form=authenticate_form,
+        request = request_of(
+            services, incoming, address, Caller(principal, payload, headers, query, authenticate_form)
         )
         check_supported(headers, operation.name)
         if "x-amz-expected-bucket-owner" in headers and address.bucket:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+from collections.abc import Sequence
 from urllib.parse import quote
 
 from callfs.fs.buckets.lifecycle import Filter, Rule, expiry_of
@@ -72,7 +73,11 @@ async def delete_bucket_lifecycle(request: S3Request) -> Response:
 
 async def expiration_headers(request: S3Request, inode: Inode) -> dict[str, str]:
     """Return the header that tells when the current version of the request's object expires, if it does."""
-    rules = await request.fs.buckets.lifecycles.recent_rules(request.bucket_path)
+    return expiration_under(await request.fs.buckets.lifecycles.recent_rules(request.bucket_path), request, inode)
+
+
+def expiration_under(rules: Sequence[Rule], request: S3Request, inode: Inode) -> dict[str, str]:
+    """Like :func:`expiration_headers`, given the bucket's rules."""
     if not rules or inode.is_directory or "versionId" in request.query:
         return {}
     expiry = expiry_of(rules, inode.path[len(request.bucket_path) + 1 :], inode)

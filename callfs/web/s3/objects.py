@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from callfs.backends.interfaces import ContentReader
 from callfs.errors import PermissionDenied, RangeNotSatisfiable
 from callfs.fs.read import CheckCredentials
+from callfs.fs.types import OpenFile
 from callfs.metadata.buckets.objects import etag_of
 from callfs.metadata.buckets.parts import part_sizes
 from callfs.metadata.system_attributes import RETENTION
@@ -32,8 +33,8 @@ from callfs.web.semantics.dates import http_date
 
 OPERATIONS = Operations()
 
-_OVERRIDES = {f"response-{name.lower()}": name for name in ("Content-Type", *attributes.STORED_HEADERS)}
-_READ_PARAMETERS = ("versionId", "partNumber", *_OVERRIDES)
+OVERRIDES = {f"response-{name.lower()}": name for name in ("Content-Type", *attributes.STORED_HEADERS)}
+_READ_PARAMETERS = ("versionId", "partNumber", *OVERRIDES)
 _NOT_MODIFIED_HEADERS = ("ETag", "Last-Modified", "Cache-Control", "Expires", "x-amz-version-id")
 _ATTRIBUTES = ("ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize")
 _MAX_PARTS_PER_PAGE = 1000
@@ -77,15 +78,17 @@ async def put_directory(request: S3Request, path: str, given: attributes.ObjectA
 async def get_object(request: S3Request) -> Response:
     """Send an object, a range or a part."""
     opened = await open_object(request, admit=partial(_reserve_memory, request))
-    inode, reader = opened.inode, opened.reader
     try:
-        extra = await lifecycle.expiration_headers(request, inode)
-        if "x-amz-tagging-directive" in request.headers:
-            extra |= await _tag_header(request)
-        status, headers, part = _describe(request, inode, extra)
+        return object_response(request, opened, await _extra_headers(request, opened.inode))
     except BaseException:
-        reader.close()
+        opened.reader.close()
         raise
+
+
+def object_response(request: S3Request, opened: OpenFile, extra: dict[str, str]) -> Response:
+    """Return the response to GetObject, which takes ownership of the reader. Its headers include ``extra``."""
+    inode, reader = opened.inode, opened.reader
+    status, headers, part = _describe(request, inode, extra)
     if part.length and not isinstance(reader, ContentReader):
         return Response(
             status=status,
@@ -110,9 +113,11 @@ async def _reserve_memory(request: S3Request, inode: Inode) -> CheckCredentials 
 async def head_object(request: S3Request) -> Response:
     """Send the headers that GetObject would."""
     inode = await stat_object(request)
-    extra = await lifecycle.expiration_headers(request, inode)
-    if "x-amz-tagging-directive" in request.headers:
-        extra |= await _tag_header(request)
+    return head_response(request, inode, await _extra_headers(request, inode))
+
+
+def head_response(request: S3Request, inode: Inode, extra: dict[str, str]) -> Response:
+    """Return the response to HeadObject. Its headers include ``extra``."""
     status, headers, part = _describe(request, inode, extra)
     length = None if status == 304 else part.length
     return Response(
@@ -122,6 +127,14 @@ async def head_object(request: S3Request) -> Response:
         policy=_policy(request, inode),
         audience=Audience.AS_STORED,
     )
+
+
+async def _extra_headers(request: S3Request, inode: Inode) -> dict[str, str]:
+    """Return the headers of a read that can take a further lookup."""
+    extra = await lifecycle.expiration_headers(request, inode)
+    if "x-amz-tagging-directive" in request.headers:
+        extra |= await _tag_header(request)
+    return extra
 
 
 async def _tag_header(request: S3Request) -> dict[str, str]:
@@ -170,11 +183,11 @@ def _describe(request: S3Request, inode: Inode, extra: dict[str, str]) -> tuple[
 
 def _overrides(request: S3Request) -> dict[str, str]:
     found = {}
-    for parameter in _OVERRIDES.keys() & request.query.keys():
+    for parameter in OVERRIDES.keys() & request.query.keys():
         value = request.query[parameter]
         if request.is_anonymous:
             raise S3Error("InvalidRequest", f"{parameter} needs a signature")
-        found[_OVERRIDES[parameter]] = encoded = representation.header_value(value)
+        found[OVERRIDES[parameter]] = encoded = representation.header_value(value)
         if representation.has_control_character(encoded):
             raise invalid_argument(parameter, value, "must not contain control characters")
     return found

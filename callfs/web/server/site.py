@@ -23,6 +23,7 @@ from callfs.web.server.http.channel import Channel
 from callfs.web.server.http.context import Context, SiteSettings
 from callfs.web.server.http.front_end import Authenticate, FrontEnd, FrontEnds
 from callfs.web.server.http.refusal import RefusedConnection, too_many_connections, wrong_scheme
+from callfs.web.server.http.short_path import ShortPath
 from callfs.web.server.http.tls_negotiator import HTTP_2, ApplicationProtocol, SiteConnection, TLSNegotiator
 from callfs.web.server.http2.connection import HTTP2Connection
 
@@ -91,6 +92,7 @@ class CallFSSite(Factory):
     :param front_ends: the protocols to serve. The last one receives the requests that no other claims.
     :param log: the logger for access events.
     :param tls: creates the TLS state for each connection. Without it, the site serves plain HTTP.
+    :param short_path: answers the reads of small files that need no wait.
     :ivar handoff: if set, passes the connections that this site accepts and counts to another process.
     :ivar connection_ended: called with each connection that closes.
     """
@@ -112,6 +114,7 @@ class CallFSSite(Factory):
         log: Logger | None = None,
         tls: IOpenSSLServerConnectionCreator | None = None,
         memory: TransferMemory,
+        short_path: ShortPath | None = None,
     ) -> None:
         served = FrontEnds(front_ends[:-1], front_ends[-1])
         self._context = Context(
@@ -126,6 +129,7 @@ class CallFSSite(Factory):
             token_bytes=token_bytes,
             log=log or Logger(namespace="callfs.access"),
             memory=memory,
+            short_path=short_path,
         )
         self._listeners = [_Listener(self._context, tls)]
         self._builders: list[BuildConnection] = [partial(_build_local_connection, self._listeners[0])]

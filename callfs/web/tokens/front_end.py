@@ -69,7 +69,7 @@ class TokenFrontEnd(RestFrontEnd):
 
     def respond(self, incoming: Incoming) -> Awaitable[Response | Upgraded]:
         """See :class:`FrontEnd`."""
-        prefix, path = _split(incoming.head.path)
+        prefix, path = split_prefix(incoming.head.path)
         head = incoming.head
         route = incoming.site.application.shortcut(head.method, path)
         if route is None or not path.startswith("/v1/files/") or "upgrade" in head.headers:
@@ -114,7 +114,7 @@ class TokenFrontEnd(RestFrontEnd):
             incoming.site.application.check_parameters(entry, method, request.parameters)
         response = await route.call(request)
         if token is not None and response.policy is not Policy.OWN:
-            return _for_browsers(response, token, now)
+            return for_browsers(response, token, now)
         if prefix and "Location" in response.headers:
             location = self._base_path + prefix + response.headers["Location"].removeprefix(self._base_path)
             return replace(response, headers={**response.headers, "Location": location})
@@ -125,7 +125,7 @@ class TokenFrontEnd(RestFrontEnd):
         head = incoming.head
         text = bearer_token(head.headers["authorization"]) if "authorization" in head.headers else None
         if text is None:
-            text = _split(head.path)[0].removeprefix(PREFIX)
+            text = split_prefix(head.path)[0].removeprefix(PREFIX)
         elif access is Access.INTERNAL or not self._authenticator.is_token(text):
             return await super().authenticate(incoming, access)
         principal = await self._authenticator.verify_token(text, incoming.client_address)
@@ -148,11 +148,11 @@ class TokenFrontEnd(RestFrontEnd):
 
     def error_response(self, error: CallFSError, head: RequestHead, request_id: str) -> Response:
         """Return the response that the request would get without the prefix."""
-        head = replace(head, path=_split(head.path)[1])
+        head = replace(head, path=split_prefix(head.path)[1])
         return self._usual.select(head).error_response(error, head, request_id)
 
 
-def _split(raw_path: str) -> tuple[str, str]:
+def split_prefix(raw_path: str) -> tuple[str, str]:
     """Return the prefix of a URL's path, which may be empty, and the rest."""
     if not raw_path.startswith(PREFIX):
         return "", raw_path
@@ -160,7 +160,7 @@ def _split(raw_path: str) -> tuple[str, str]:
     return (raw_path, "/") if end < 0 else (raw_path[:end], raw_path[end:])
 
 
-def _for_browsers(response: Response, token: TokenLimits, now: int) -> Response:
+def for_browsers(response: Response, token: TokenLimits, now: int) -> Response:
     """Let a browser cache a file or a thumbnail, and let any page embed it unless it could run scripts."""
     max_age, stored = token.max_age, response.headers.get("Cache-Control", "")
     if max_age is None:

@@ -44,7 +44,7 @@ from callfs.web.rest.files.directories import json_array
 from callfs.web.rest.files.directory_archive import archive_response, selected_paths
 from callfs.web.rest.files.directory_archive import is_requested as is_archive_requested
 from callfs.web.rest.files.shards import build_manifest
-from callfs.web.rest.files.thumbnail import THUMBNAIL_PARAMETERS, Via, is_thumbnail_request, thumbnail_response
+from callfs.web.rest.files.thumbnail import THUMBNAIL_PARAMETERS, ThumbnailRead, Via, is_thumbnail_request
 from callfs.web.routing import Operation, route
 from callfs.web.schemas import BYTES
 from callfs.web.semantics import conditional
@@ -147,7 +147,9 @@ class FileResource:
         if request.parameters:
             if is_thumbnail_request(request):
                 inode = await self._stat(request, "thumbnail")
-                return await thumbnail_response(self._filesystem, request, inode, Via.CREDENTIALS, disposition)
+                return await ThumbnailRead(
+                    self._filesystem, request, inode, Via.CREDENTIALS, disposition
+                ).response()
             if parse_boolean("manifest", request.query("manifest")):
                 return await self._manifest(request)
             selected = selected_paths(request)

@@ -10,7 +10,7 @@ from callfs import paths
 from callfs.errors import BadRequest
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.thumbnails.service import order_for
-from callfs.fs.thumbnails.types import SIZES, SMALL, SQUARE, Variant
+from callfs.fs.thumbnails.types import SIZES, SMALL, SQUARE, Thumbnail, Variant
 from callfs.model import Inode
 from callfs.runtime.requesters import current_client
 from callfs.web.messages import Audience, Policy, Request, Response
@@ -59,41 +59,67 @@ def _variant_of(request: Request) -> Variant:
     return Variant(_SIZES[name], is_cropped=is_square or name == SQUARE, is_square=is_square, is_webp=is_webp)
 
 
-async def thumbnail_response(
-    filesystem: Filesystem, request: Request, inode: Inode, via: Via, disposition: Disposition = AS_STORED
-) -> Response:
+class ThumbnailRead:
     """
-    Build the response to a GET or HEAD request for a thumbnail.
-
-    Raises the errors of :meth:`callfs.fs.thumbnails.service.Thumbnails.get`.
+    A GET or HEAD request for a thumbnail. Raises the errors of :func:`callfs.fs.thumbnails.service.order_for`.
 
     :param inode: the file, for which the caller has checked the permission to download.
+    :raises BadRequest: the parameters are invalid, or thumbnails are disabled.
     """
-    variant = _variant_of(request)
-    if "archive" in request.parameters or "manifest" in request.parameters:
-        raise BadRequest("thumbnail can't be combined with archive or manifest")
-    if (thumbnails := filesystem.thumbnails) is None:
-        raise BadRequest("thumbnails are disabled on this node; see thumbnails.enabled")
-    token, order = request.principal.token, order_for(inode, variant, current_client(request.principal))
-    headers = {"ETag": f'"{order.key}"'}
-    if via is Via.PUBLIC:
-        headers["Cache-Control"], policy, audience = stored_policy(inode), Policy.EMBEDDABLE, Audience.ANYONE
-    else:
-        headers["Cache-Control"] = private_policy(inode, may_be_fresh=via is Via.CREDENTIALS)
-        # The front end for tokens then caches and embeds the thumbnail like a picture with the file's headers.
-        policy, audience = Policy.STORED if token is None else Policy.PASSIVE, Audience.CALLER
-    if conditional.evaluate_read(request.headers, headers["ETag"], None) is conditional.ReadOutcome.NOT_MODIFIED:
-        return Response(status=304, headers=headers, policy=policy, audience=audience)
-    thumbnail = await thumbnails.get(order)
-    if disposition != AS_STORED:
-        # A token that cannot read the file learns none of its stored headers but the cache policy.
-        own_name = name_of(inode) if token is None or "read" in token.ops else paths.name(inode.path)
-        name = splitext(disposition.name or own_name)[0] + _EXTENSIONS[thumbnail.content_type]
-        headers["Content-Disposition"] = Disposition(disposition.is_attachment).header(name)
-    return Response(
-        headers=headers | {"Content-Type": thumbnail.content_type},
-        body=b"" if request.method == "HEAD" else thumbnail.data,
-        content_length=len(thumbnail.data),
-        policy=policy,
-        audience=audience,
-    )
+
+    def __init__(
+        self, filesystem: Filesystem, request: Request, inode: Inode, via: Via, disposition: Disposition = AS_STORED
+    ) -> None:
+        variant = _variant_of(request)
+        if "archive" in request.parameters or "manifest" in request.parameters:
+            raise BadRequest("thumbnail can't be combined with archive or manifest")
+        if filesystem.thumbnails is None:
+            raise BadRequest("thumbnails are disabled on this node; see thumbnails.enabled")
+        self._thumbnails = filesystem.thumbnails
+        self._request, self._inode, self._disposition = request, inode, disposition
+        self._order = order_for(inode, variant, current_client(request.principal))
+        self._key = self._order.key
+        if via is Via.PUBLIC:
+            cache_control, self._policy, self._audience = stored_policy(inode), Policy.EMBEDDABLE, Audience.ANYONE
+        else:
+            cache_control = private_policy(inode, may_be_fresh=via is Via.CREDENTIALS)
+            # The front end for tokens then caches and embeds the thumbnail like a picture with the file's headers.
+            self._policy = Policy.STORED if request.principal.token is None else Policy.PASSIVE
+            self._audience = Audience.CALLER
+        self._headers = {"ETag": f'"{self._key}"', "Cache-Control": cache_control}
+
+    async def response(self) -> Response:
+        """Return the response. Raises the errors of :meth:`callfs.fs.thumbnails.service.Thumbnails.get`."""
+        return self._not_modified() or self._with_content(await self._thumbnails.get(self._order))
+
+    def cached_response(self) -> Response | None:
+        """Return the response, or ``None`` if it needs a thumbnail that this process does not have in memory."""
+        if (response := self._not_modified()) is not None:
+            return response
+        thumbnail = self._thumbnails.recent.get(self._key)
+        return None if thumbnail is None else self._with_content(thumbnail)
+
+    def _not_modified(self) -> Response | None:
+        given, headers = self._request.headers, self._headers
+        if not conditional.is_conditional(given):
+            return None
+        if conditional.evaluate_read(given, headers["ETag"], None) is not conditional.ReadOutcome.NOT_MODIFIED:
+            return None
+        return Response(status=304, headers=headers, policy=self._policy, audience=self._audience)
+
+    def _with_content(self, thumbnail: Thumbnail) -> Response:
+        headers, disposition, token = dict(self._headers), self._disposition, self._request.principal.token
+        if disposition != AS_STORED:
+            # A token that cannot read the file learns none of its stored headers but the cache policy.
+            may_read = token is None or "read" in token.ops
+            own_name = name_of(self._inode) if may_read else paths.name(self._inode.path)
+            name = splitext(disposition.name or own_name)[0] + _EXTENSIONS[thumbnail.content_type]
+            headers["Content-Disposition"] = Disposition(disposition.is_attachment).header(name)
+        headers["Content-Type"] = thumbnail.content_type
+        return Response(
+            headers=headers,
+            body=b"" if self._request.method == "HEAD" else thumbnail.data,
+            content_length=len(thumbnail.data),
+            policy=self._policy,
+            audience=self._audience,
+        )

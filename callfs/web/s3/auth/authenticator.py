@@ -59,9 +59,23 @@ class S3Authenticator:
         if claim is None:
             payload = payload_of(incoming.body, headers, None, "")
             return Caller(ANONYMOUS, payload, headers, query, partial(self._authenticate_form, incoming))
-        if PAYLOAD_HEADER not in head.headers and head.headers.get("authorization", "").startswith(ALGORITHM):
+        if _signs_undeclared_hash(head):
             return Caller(*await self._verify_with_body(incoming, claim, headers), headers, query)
         principal, secret = await self._verify(incoming, claim)
+        return Caller(principal, payload_of(incoming.body, headers, claim, secret), headers, query)
+
+    def cached_caller(self, incoming: Incoming, address: Address) -> Caller | None:
+        """Return the signer of a request without a body, unless that needs a wait. No failure is counted."""
+        head = incoming.head
+        query = query_parameters(head.query) if head.query else {}
+        claim, headers = self._parse(head, address, query)
+        _check_no_session(headers)
+        if claim is None or _signs_undeclared_hash(head):
+            return None
+        principal, secrets = self._authenticator.cached_signer(claim.access_key) or (ANONYMOUS, ())
+        if (secret := self._admitted_secret(incoming, claim, secrets)) is None:
+            return None
+        self._authenticator.note_use(principal)
         return Caller(principal, payload_of(incoming.body, headers, claim, secret), headers, query)
 
     async def _verify_with_body(
@@ -182,6 +196,10 @@ class S3Authenticator:
     def _check_v2_enabled(self) -> None:
         if not self._services.settings.signature_v2:
             raise _unsupported_mechanism()
+
+
+def _signs_undeclared_hash(head: RequestHead) -> bool:
+    return PAYLOAD_HEADER not in head.headers and head.headers.get("authorization", "").startswith(ALGORITHM)
 
 
 def _secret_of(claim: Claim, secrets: Iterable[str]) -> str | None:

@@ -13,6 +13,7 @@ or HTTP/3.
 ``parser.py``          Parsing of the HTTP/1 request head
 ``framing.py``         Decoders for fixed-length and chunked request bodies
 ``exchange.py``        The lifecycle of one request, from its head to its access event
+``short_path.py``      Reads of small files that need no wait
 ``front_end.py``       The interface of the protocols that a site serves
 ``request_body.py``    Streaming a request body to the route, with back-pressure
 ``response_body.py``   Sending a response body, with back-pressure

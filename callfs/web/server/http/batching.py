@@ -9,9 +9,15 @@ local proxy only once for many responses.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
 
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
+
+from callfs.web.server.http.short_path import MAX_BATCH, ShortPath
+
+if TYPE_CHECKING:
+    from callfs.web.server.http.exchange import Exchange
 
 MAX_PENDING_RESPONSES = 16
 """The maximum number of queued responses, so that a long iteration does not delay its first response."""
@@ -26,9 +32,11 @@ _log = Logger()
 class RequestBatcher:
     """A scheduler that runs queued steps before the reactor next polls, in arrival order within each kind."""
 
-    def __init__(self, reactor: IReactorTime) -> None:
+    def __init__(self, reactor: IReactorTime, short_path: ShortPath | None = None) -> None:
         self._reactor = reactor
+        self._short_path = short_path
         self._starts: list[Step] = []
+        self._reads: list[Exchange] = []
         self._reports: list[Report] = []
         self._responses: list[Step] = []
         self._is_scheduled = False
@@ -36,6 +44,12 @@ class RequestBatcher:
     def start(self, step: Step) -> None:
         """Start a request after this iteration's reads."""
         self._starts.append(step)
+        if not self._is_scheduled:
+            self._schedule()
+
+    def read(self, exchange: Exchange) -> None:
+        """Offer a request to the short path after this iteration's reads, and start it if that declines."""
+        self._reads.append(exchange)
         if not self._is_scheduled:
             self._schedule()
 
@@ -59,11 +73,17 @@ class RequestBatcher:
         self._reactor.callLater(0, self._run_batch)
 
     def _run_batch(self) -> None:
-        starts, self._starts = self._starts, []
-        _run(starts)
+        if self._starts:
+            starts, self._starts = self._starts, []
+            _run(starts)
+        if self._reads and self._short_path is not None:
+            reads, self._reads = self._reads, []
+            for first in range(0, len(reads), MAX_BATCH):
+                if declined := self._short_path.serve(reads[first : first + MAX_BATCH]):
+                    _run([exchange.start for exchange in declined])
         self._send()
         self._is_scheduled = False
-        if self._starts:
+        if self._starts or self._reads:
             # These requests were pipelined behind others, so they join the next batch.
             self._schedule()
 

@@ -21,6 +21,7 @@ from callfs.web.server.http.batching import RequestBatcher
 from callfs.web.server.http.forwarded import TrustedProxies
 from callfs.web.server.http.front_end import Authenticate, FrontEnds
 from callfs.web.server.http.idle_timer import MIN_READ_RATE
+from callfs.web.server.http.short_path import ShortPath
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -65,6 +66,7 @@ class Context:
     :param clock: the monotonic clock used for timeouts.
     :param now: returns the current wall-clock timestamp, for the ``Date`` header.
     :param memory: this process's memory for transfers.
+    :param short_path: ``None`` if every read has to wait for the metadata store.
     :param ready: whether startup is complete. Until then, requests wait and receive 503 if the wait times out,
         except those that their front end exempts.
     :param starting: fired when ``ready`` becomes true or the site stops.
@@ -84,6 +86,7 @@ class Context:
     token_bytes: TokenBytes
     log: Logger
     memory: TransferMemory
+    short_path: ShortPath | None = None
     ready: bool = False
     starting: Signal = field(default_factory=Signal)
     closing: bool = False
@@ -93,7 +96,7 @@ class Context:
     _date_line: bytes = b""
 
     def __post_init__(self) -> None:
-        self.batcher = RequestBatcher(self.clock)
+        self.batcher = RequestBatcher(self.clock, self.short_path)
         self.vocabulary: Vocabulary = self.front_ends.vocabulary
 
     @property

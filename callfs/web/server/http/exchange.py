@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Mapping
 from functools import partial
 from types import MappingProxyType
-from typing import Protocol, TypeVar
+from typing import Protocol, TypeVar, cast
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
@@ -27,6 +27,7 @@ from callfs.web.application import Target
 from callfs.web.errors import internal_error
 from callfs.web.messages import Request, Response
 from callfs.web.query import query_parameters
+from callfs.web.server.http import short_path
 from callfs.web.server.http.access_log import NO_ROUTE, OTHER_METHOD, report, report_if_slow
 from callfs.web.server.http.context import Context
 from callfs.web.server.http.front_end import Upgraded
@@ -34,6 +35,7 @@ from callfs.web.server.http.paced_output import PacedOutput
 from callfs.web.server.http.request_body import BodyStream
 from callfs.web.server.http.request_head import RequestHead
 from callfs.web.server.http.response_body import (
+    SMALL_BODY_BYTES,
     ClientDisconnected,
     ResponseHead,
     ResponseStream,
@@ -96,6 +98,22 @@ class Exchange:
     :param body: the request body, which the transport fills.
     """
 
+    route = NO_ROUTE
+    user = ""
+    is_disconnected = False
+    _origin: tracing.Origin | None = None
+    _trace_id = ""
+    _status = 0
+    _truncated = False
+    _half_closed = False
+    _is_long_poll = False
+    _task: Task[None] | None = None
+    _cancellable = False
+    _upgraded: Upgraded | None = None
+    _reservation: Turn | None = None
+    _principal = ANONYMOUS
+    _is_presigned = False
+
     def __init__(self, context: Context, transport: ExchangeTransport, head: RequestHead, body: BodyStream) -> None:
         self.request_id = context.token_bytes(REQUEST_ID_BYTES).hex()
         self.body = body
@@ -103,31 +121,54 @@ class Exchange:
         self._transport = transport
         self.head = head
         self.secure = transport.secure
-        self._front_end = context.front_ends.select(head)
+        self.front_end = context.front_ends.select(head)
         self._started_at = context.clock.seconds()
         self.client_address = context.settings.trusted_proxies.client_address(transport.peer_host, head.headers)
-        self.route = NO_ROUTE
         self.audit = AuditDetails()
-        self.user = ""
-        self._origin: tracing.Origin | None = None
-        self._trace_id = ""
-        self._status = 0
-        self._disconnected = False
-        self._truncated = False
-        self._half_closed = False
-        self._is_long_poll = False
-        self._task: Task[None] | None = None
-        self._cancellable = False
-        self._upgraded: Upgraded | None = None
-        self._reservation: Turn | None = None
-        self._principal = ANONYMOUS
-        self._is_presigned = False
         self._requester = body.requester = Requester(context.clock, self)
+
+    def offer_to_short_path(self) -> bool:
+        """Queue a request that may be an ordinary read, and return true. Otherwise the caller must start it."""
+        site, head = self.site, self.head
+        if site.short_path is None or head.method not in short_path.METHODS or head.body_length != 0:
+            return False
+        if not (site.ready and self.front_end in site.short_path.readers):
+            return False
+        if not short_path.HEADERS.issuperset(head.headers):
+            return False
+        site.batcher.read(self)
+        return True
+
+    def answer(self, principal: Principal, route: str, response: Response) -> None:
+        """Complete the request with a response from the short path, instead of starting it."""
+        self.site.metrics.request_started()
+        self.route, self.user, self.audit.key_id = route, principal.user, principal.key_id
+        if principal.token is not None:
+            self.audit.sub = principal.token.sub
+        if tracing.TRACE_HEADER in self.head.headers:
+            self._trace_id = tracing.Origin(
+                self.request_id, self.user, tracing.parse_trace(self.head.headers)
+            ).trace_id
+        self._report_if_slow()
+        if not isinstance(response.body, bytes) or len(response.body) > SMALL_BODY_BYTES:
+            self._task = Task(self._complete(response), self._task_done)  # this may have to wait for the client
+            return
+        try:
+            response = self.front_end.finish(self, response)
+            self._status = response.status
+            try:
+                self._transport.begin(self._head_of(response), cast(bytes, response.body))
+                self._transport.end()
+            except Exception as error:
+                self._delivery_failed(error)
+            self._finish()
+        except Exception:
+            self._task_done(Failure())
 
     def start(self) -> None:
         """Start handling the request. The headers are complete, but the body may still be arriving."""
         self.site.metrics.request_started()
-        if self._disconnected:
+        if self.is_disconnected:
             self._finish()  # the client disconnected while the request was queued
         elif self.body.complete or (self.body.declared_length or SMALL_BYTES + 1) <= SMALL_BYTES:
             self._task = Task(self._run(), self._task_done)
@@ -136,7 +177,7 @@ class Exchange:
 
     def connection_lost(self) -> None:
         """Handle a client disconnect. A route waiting for the body gets an error; any other route is canceled."""
-        self._disconnected = True
+        self.is_disconnected = True
         notified = self.body.fail(BadRequest("the client disconnected before the request was complete"))
         if self._cancellable and self._task is not None and not notified:
             self._task.cancel()
@@ -170,7 +211,7 @@ class Exchange:
 
     def has_left(self) -> bool:
         """Return whether the client has closed or half-closed the connection."""
-        return self._disconnected or self._transport.has_left()
+        return self.is_disconnected or self._transport.has_left()
 
     def moved_bytes(self) -> int:
         """Return a counter that changes whenever the client sends or accepts data."""
@@ -194,19 +235,25 @@ class Exchange:
         body_was_complete = self.body.complete
         response: Response | Upgraded | None
         try:
-            if not self.site.ready and not self._front_end.is_served_before_ready(self.head):
+            if not self.site.ready and not self.front_end.is_served_before_ready(self.head):
                 await self._await_cancellable(self._wait_until_ready())
-            response = await self._await_cancellable(self._front_end.respond(self))
+            response = await self._await_cancellable(self.front_end.respond(self))
             if isinstance(response, Upgraded):
                 self._hand_over(response)
                 return
         except Exception as error:
             response = self._response_for_exception(error)
         if body_was_complete and not (self._is_long_poll or (self._reservation and self._reservation.has_waited)):
-            seconds = self.site.clock.seconds() - self._started_at
-            report_if_slow(self.site, self.head.method, self.route, seconds, self.request_id, self.user)
+            self._report_if_slow()
+        await self._complete(response)
+
+    def _report_if_slow(self) -> None:
+        seconds = self.site.clock.seconds() - self._started_at
+        report_if_slow(self.site, self.head.method, self.route, seconds, self.request_id, self.user)
+
+    async def _complete(self, response: Response | None) -> None:
         if response is not None:
-            response = self._front_end.finish(self, response)
+            response = self.front_end.finish(self, response)
             self._status = response.status
             if response.on_start is not None:
                 response.on_start(self._transport)
@@ -220,7 +267,7 @@ class Exchange:
         self._requester.check_present()
 
     def _hand_over(self, upgraded: Upgraded) -> None:
-        if self._disconnected:
+        if self.is_disconnected:
             raise CancelledError
         self._requester.is_answered = True
         self._upgraded = upgraded
@@ -237,13 +284,15 @@ class Exchange:
     def _response_for_exception(self, error: Exception) -> Response | None:
         """Return the response for the exception being handled, or ``None`` if the client has disconnected."""
         if isinstance(error, CallFSError):
-            return None if self._disconnected else self._error_response(error)
-        return None if self._disconnected and isinstance(error, CancelledError) else self._internal_error_response()
+            return None if self.is_disconnected else self._error_response(error)
+        return (
+            None if self.is_disconnected and isinstance(error, CancelledError) else self._internal_error_response()
+        )
 
     def _error_response(self, error: CallFSError) -> Response:
-        self._front_end.note_error(self, error)
+        self.front_end.note_error(self, error)
         self._truncated = self._truncated or isinstance(error, ClientLeft)
-        return self._front_end.error_response(error, self.head, self.request_id)
+        return self.front_end.error_response(error, self.head, self.request_id)
 
     def client_uses_tls(self) -> bool:
         """See :class:`callfs.web.server.http.front_end.Incoming`."""
@@ -252,8 +301,12 @@ class Exchange:
 
     def request(self, principal: Principal, target: Target) -> Request:
         """See :class:`callfs.web.server.http.front_end.Incoming`."""
-        head = self.head
         self.attribute_to(principal)
+        return self.tentative_request(principal, target)
+
+    def tentative_request(self, principal: Principal, target: Target) -> Request:
+        """See :class:`callfs.web.server.http.front_end.Incoming`."""
+        head = self.head
         return Request(
             method=head.method,
             path=target.path,
@@ -292,14 +345,14 @@ class Exchange:
     async def _deliver(self, response: Response) -> bool:
         """Send the response, and return whether all of it reached the transport."""
         try:
-            if self._disconnected:
+            if self.is_disconnected:
                 return False
             head = self._head_of(response)
             if try_send_immediately(self._transport, head):
                 self._requester.is_answered = True
             else:
                 await self._await_cancellable(self._send(head))
-            return not self._disconnected
+            return not self.is_disconnected
         except (CancelledError, ClientDisconnected):
             self._transport.abort()
             return False
@@ -355,7 +408,7 @@ class Exchange:
 
     def _delivery_failed(self, error: Exception) -> None:
         """Handle a failed response body: send an error response if no headers were sent yet, otherwise abort."""
-        if self._disconnected:
+        if self.is_disconnected:
             return
         if not isinstance(error, CallFSError):
             self._log_failure()
@@ -367,8 +420,8 @@ class Exchange:
         try_send_immediately(self._transport, self._head_of(response))
 
     def _head_of(self, response: Response) -> ResponseHead:
-        credentials = self._front_end.credential_headers(self.head)
-        return head_of(response, self.request_id, self.head.method, self._front_end.id_header, credentials)
+        credentials = self.front_end.credential_headers(self.head)
+        return head_of(response, self.request_id, self.head.method, self.front_end.id_header, credentials)
 
     async def _release(self, response: Response) -> None:
         try:
@@ -392,7 +445,7 @@ class Exchange:
 
     def upgrade_ended(self) -> None:
         """Finish the exchange after the upgraded connection has closed."""
-        self._disconnected = False
+        self.is_disconnected = False
         self._finish()
 
     def _finish(self) -> None:
@@ -413,7 +466,7 @@ class Exchange:
             request_id=self.request_id,
             user=self.user,
             client_address=self.client_address,
-            aborted=self._disconnected or self._truncated or self._transport.was_aborted,
+            aborted=self.is_disconnected or self._truncated or self._transport.was_aborted,
             origin=self._origin,
             trace_id=self._trace_id,
             audit=self.audit,

@@ -117,6 +117,9 @@ class Incoming(Protocol):
     def request(self, principal: Principal, target: Target) -> Request:
         """Return the request for a route, and attribute all further work to the principal."""
 
+    def tentative_request(self, principal: Principal, target: Target) -> Request:
+        """Return the request for the short path, which may still decline it."""
+
 
 class FrontEnd(ABC):
     """

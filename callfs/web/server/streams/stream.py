@@ -164,7 +164,8 @@ class Stream:
         """Start handling the request."""
         if self._exchange is not None:
             self._is_started = True
-            self._exchange.start()
+            if not self._exchange.offer_to_short_path():
+                self._exchange.start()
 
     def reject(self, error: CallFSError, path: str = "", method: str = "") -> None:
         """Send an error response for an unacceptable request. Other streams are unaffected."""
