@@ -30,6 +30,7 @@ from benchmarks.servers import USER, Server, nginx, process
 from callfs.client import Client
 from tests.support.daemon import Daemon
 from tests.support.ports import free_port
+from tests.support.releases import PREVIOUS_RELEASE, extract_release
 from tests.support.waiting import eventually
 
 CALLFS, NGINX, MINIO, SEAWEEDFS = "CallFS", "nginx", "MinIO", "SeaweedFS"
@@ -106,18 +107,25 @@ class Subject:
 def subjects(
     directory: Path, others: Collection[str], *, secure: bool = False, environment: Mapping[str, str] | None = None
 ) -> Iterator[dict[str, Subject]]:
-    """Run CallFS with ``environment``, nginx and those of ``others`` that are installed, and yield them by name."""
+    """
+    Run CallFS with ``environment``, nginx and those of ``others`` that are installed, and yield them by name.
+
+    :param others: any of ``MINIO``, ``SEAWEEDFS`` and ``PREVIOUS_RELEASE``.
+    """
     directory.mkdir()
     with contextlib.ExitStack() as stack:
-        node = Daemon(directory, NEW_CONFIGURATION, fresh=True, secure=secure, environment=environment)
-        stack.callback(node.close)
-        node.start()
+        node = stack.enter_context(_node(directory, secure, environment))
         certificate = (node.cert_path, node.key_path) if secure else None
         ca_file = node.cert_path if secure else None
         found = {
-            CALLFS: Subject(node.port, "/v1/files/shared", ca_file, {"Authorization": f"Bearer {_grantee(node)}"}),
+            CALLFS: _shared_directory(node),
             NGINX: Subject(stack.enter_context(nginx(directory / "nginx", certificate)).port, "", ca_file),
         }
+        if PREVIOUS_RELEASE in others:
+            (directory / "released").mkdir()
+            released = {**(environment or {}), "PYTHONPATH": str(extract_release(directory))}
+            old = stack.enter_context(_node(directory / "released", secure, released))
+            found[PREVIOUS_RELEASE] = _shared_directory(old)
         if MINIO in others and shutil.which("minio"):
             found[MINIO] = stack.enter_context(public_minio(directory / "minio", certificate))
         if SEAWEEDFS in others and shutil.which("weed"):
@@ -133,6 +141,19 @@ def side_by_side(
     ours = results.pop(CALLFS)
     for other, theirs in results.items():
         yield compare(f"{name}, vs. {other}", (ours, theirs), unit, other)
+
+
+@contextlib.contextmanager
+def _node(directory: Path, secure: bool, environment: Mapping[str, str] | None) -> Iterator[Daemon]:
+    node = Daemon(directory, NEW_CONFIGURATION, fresh=True, secure=secure, environment=environment)
+    with contextlib.closing(node):
+        node.start()
+        yield node
+
+
+def _shared_directory(node: Daemon) -> Subject:
+    ca_file = node.cert_path if node.secure else None
+    return Subject(node.port, "/v1/files/shared", ca_file, {"Authorization": f"Bearer {_grantee(node)}"})
 
 
 def _grantee(node: Daemon) -> str:
