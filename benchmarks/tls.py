@@ -1,4 +1,8 @@
-"""Compares transfers of large files over TLS, with HTTP/1.1 and HTTP/2, with nginx and MinIO."""
+"""
+Compares transfers of large files over TLS, with HTTP/1.1 and HTTP/2, with nginx, MinIO and the last release.
+
+The clients offer their default ciphers, so each server chooses the one that it would choose for its users.
+"""
 
 from __future__ import annotations
 
@@ -13,9 +17,7 @@ from benchmarks.figures import GIB, MIB, Figure, Scale
 from benchmarks.large import make_source
 from benchmarks.subjects import MINIO, Subject, side_by_side, subjects
 from benchmarks.wrk import get_rate
-
-_CIPHER = "TLS_AES_256_GCM_SHA384"
-"""The only cipher that curl offers, so that all servers use the same."""
+from tests.support.releases import PREVIOUS_RELEASE
 
 _MEDIUM_FILES = 200
 
@@ -24,7 +26,7 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Measure one large download or upload at a time with curl, and 1 MiB downloads with wrk."""
     source = make_source(directory / "source", scale.large_bytes)
     names = [f"medium-{number}" for number in range(_MEDIUM_FILES)]
-    with subjects(directory / "servers", (MINIO,), secure=True) as servers:
+    with subjects(directory / "servers", (MINIO, PREVIOUS_RELEASE), secure=True) as servers:
 
         def compare(name: str, rate: Callable[[Subject], float]) -> Iterator[Figure]:
             measures = {name: partial(rate, server) for name, server in servers.items()}
@@ -46,7 +48,7 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
 
 def curl(server: Subject, version: str, source: Path | None = None) -> float:
     """Download the large file, or upload ``source`` in its place. Return the throughput in GiB/s."""
-    command = ["curl", "-sSf", "--cacert", str(server.ca_file), "--tls13-ciphers", _CIPHER, "-o", os.devnull]
+    command = ["curl", "-sSf", "--cacert", str(server.ca_file), "-o", os.devnull]
     command += [f"--http{version}", *server.header_options, f"{server.url}/big"]
     if source is not None:
         subprocess.run([*command, "--no-fail", "-X", "DELETE"], check=True)
