@@ -29,6 +29,7 @@ Low-level building blocks that the rest of CallFS runs on.
 ``failure_log.py``        Logs failures of background work
 ``tcp.py``                Flushes TCP transports and tracks acknowledged data
 ``tls_transport.py``      Encrypts and decrypts a TCP connection
+``tls_records.py``        Calls OpenSSL for that transport, with reused buffers
 ``tls_endpoints.py``      Adds that transport to factories and client endpoints
 ``tls_hostnames.py``      Checks a server's certificate against its host name
 ``interface_proxies.py``  Proxies for objects that provide zope interfaces

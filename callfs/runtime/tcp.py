@@ -79,8 +79,8 @@ class DirectWriter:
         self._has_socket = isinstance(transport, Connection)
         self._budget = _MAX_DIRECT_BYTES
 
-    def write(self, data: bytes) -> None:
-        """Send data, or buffer it in the transport."""
+    def write(self, data: bytes | memoryview) -> None:
+        """Send data, or buffer a copy of it in the transport."""
         transport = self._transport
         if self._has_socket and transport.connected and not transport.dataBuffer and not transport._tempDataLen:
             self._budget -= len(data)
@@ -93,7 +93,7 @@ class DirectWriter:
                 except OSError:
                     pass
         if data:
-            transport.write(data)
+            transport.write(bytes(data))
 
 
 def underlying_transport(transport: Any) -> Any:

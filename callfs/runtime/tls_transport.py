@@ -22,24 +22,7 @@ from twisted.internet.interfaces import IConsumer, IHalfCloseableProtocol, IPush
 from zope.interface import implementer
 
 from callfs.runtime.tcp import DirectWriter, buffered_bytes, discard_unsent
-
-_RECORD_BYTES = 16 * 1024
-
-_SLICE_BYTES = 17 * _RECORD_BYTES
-"""
-The maximum amount of data per call to OpenSSL, whose output buffer keeps its largest size until the connection
-closes. A chunk of a response body fits together with its HTTP framing.
-"""
-
-_MAX_OUTPUT_BYTES = _SLICE_BYTES + _RECORD_BYTES
-
-_PARTIAL_WRITE = 1
-"""``SSL_MODE_ENABLE_PARTIAL_WRITE``, which pyOpenSSL does not export."""
-
-
-def encrypt_whole_buffers(context: SSL.Context) -> None:
-    """Let each call to OpenSSL encrypt all its data. By pyOpenSSL's default, it encrypts only one record."""
-    context.clear_mode(_PARTIAL_WRITE)
+from callfs.runtime.tls_records import BUFFER_BYTES, SLICE_BYTES, RecordLayer
 
 
 @implementer(ITransport, IConsumer, IPushProducer)
@@ -62,6 +45,7 @@ class TLSTransport:
         self.is_established = False
         self.ended_by: SSL.Error | None = None
         self._tls = tls
+        self._records = RecordLayer(tls)
         self._on_established = on_established
         self._output = DirectWriter(transport)
         self._read_closed = False
@@ -72,25 +56,24 @@ class TLSTransport:
     def dataReceived(self, data: bytes) -> None:
         """Process data from the peer."""
         if not self._read_closed:
-            self._tls.bio_write(data)
+            self._records.add_input(data)
             self.advance()
 
     def advance(self) -> None:
         """Start or continue the handshake, or pass all records that are now complete to the protocol."""
-        records: list[bytes] = []
+        content: list[bytes] = []
         ended: SSL.Error | None = None
         try:
             if not self.is_established:
                 self._complete_handshake()
-            while True:
-                records.append(self._tls.recv(_RECORD_BYTES))
+            self._records.decrypt(content)
         except SSL.WantReadError:
             pass
         except SSL.Error as error:
             ended = self.ended_by = error.with_traceback(None)
         self._flush()
-        if records and not self.disconnecting:
-            self.protocol.dataReceived(b"".join(records))
+        if content and not self.disconnecting:
+            self.protocol.dataReceived(b"".join(content))
         if isinstance(ended, SSL.ZeroReturnError):
             self.readConnectionLost()
         elif ended is not None:
@@ -127,7 +110,7 @@ class TLSTransport:
     def connectionLost(self, reason: Any) -> None:
         """Notify the protocol that the TCP connection has closed."""
         self._read_closed = self._write_closed = True
-        del self._tls  # its buffers must not wait for the garbage collector
+        del self._tls, self._records  # their buffers must not wait for the garbage collector
         discard_unsent(self.transport)
         protocol, self.protocol = self.protocol, None
         if protocol is not None:
@@ -144,9 +127,9 @@ class TLSTransport:
         rest = memoryview(data)
         try:
             while rest:
-                room = _SLICE_BYTES
+                room = SLICE_BYTES
                 while rest and room:  # repeats only without encrypt_whole_buffers, as with Twisted's contexts
-                    sent = self._tls.send(rest[:room])
+                    sent = self._records.encrypt(rest[:room])
                     rest, room = rest[sent:], room - sent
                 self._flush()
         except SSL.WantReadError:
@@ -170,12 +153,10 @@ class TLSTransport:
 
     def _flush(self) -> None:
         """Send the records that OpenSSL has produced."""
-        try:
-            while len(records := self._tls.bio_read(_MAX_OUTPUT_BYTES)) == _MAX_OUTPUT_BYTES:
-                self._output.write(records)
-        except SSL.WantReadError:
-            return
-        self._output.write(records)
+        while records := self._records.take_output():
+            self._output.write(records)
+            if len(records) < BUFFER_BYTES:
+                break
 
     # Closing.
 

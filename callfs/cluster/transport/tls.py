@@ -26,7 +26,7 @@ from zope.interface import implementer
 from callfs.cluster.transport.certificates import SubjectAltNames, expected_names
 from callfs.errors import CannotTakePart
 from callfs.runtime.tls_endpoints import TLSEndpoint, TLSFactory
-from callfs.runtime.tls_transport import encrypt_whole_buffers
+from callfs.runtime.tls_records import encrypt_whole_buffers
 
 _REFUSALS = {
     "certificate verify failed": (

@@ -17,7 +17,7 @@ from zope.interface import implementer
 
 from callfs.config.encodings import UnknownEncoding, to_utf8
 from callfs.errors import StartupError
-from callfs.runtime.tls_transport import encrypt_whole_buffers
+from callfs.runtime.tls_records import encrypt_whole_buffers
 from callfs.web.server.http.tls_negotiator import HTTP_1
 
 _CIPHERS = b"ECDHE+AESGCM:ECDHE+CHACHA20"

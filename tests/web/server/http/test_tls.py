@@ -238,7 +238,7 @@ class TLSTests(SiteCase):
             raise SSL.WantReadError
 
         async def route(request):
-            self.tcp_transport().protocol._layer._tls.send = refuse
+            self.tcp_transport().protocol._layer._records.encrypt = refuse
             return await hello(request)
 
         await self.serve(route, secure=True)
