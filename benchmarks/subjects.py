@@ -163,7 +163,7 @@ def _grantee(node: Daemon) -> str:
         admin.add_user("guest", restricted=True)
         admin.mkdir("/shared")
         admin.set_grants("/shared", {"user:guest": "write"})
-        return admin.create_key(user="guest").key
+        return admin.create_key(user="guest", level="manage").key
 
 
 @contextlib.contextmanager

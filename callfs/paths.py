@@ -103,6 +103,9 @@ def from_url(encoded: bytes) -> tuple[str, bool]:
         decoded = (unquote_to_bytes(encoded) if b"%" in encoded else encoded).decode("utf-8")
     except UnicodeDecodeError:
         raise InvalidPath("the path isn't valid UTF-8") from None
+    path = decoded if decoded.startswith("/") else "/" + decoded
+    if len(encoded) < MAX_PATH_BYTES and is_plain(path):
+        return path, False
     path = canonical(decoded)
     return path, path == ROOT or indicates_directory(decoded)
 

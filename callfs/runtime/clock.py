@@ -69,8 +69,8 @@ class NodeClock:
 
         It follows a corrected clock at once. A clock that falls behind the last run revives nothing while in doubt.
         """
-        if not self.is_in_doubt:
-            return self.now()
+        if (offset := self._offsets[1]) == self._offsets[0]:
+            return self._read(offset)
         return min(self.now(), max(self.system(), self._read(self._offsets[2])))
 
     def _read(self, offset: int) -> int:

@@ -35,6 +35,11 @@ class Vocabulary:
     request_headers: tuple[str, ...] = ()
     response_headers: tuple[str, ...] = ()
 
+    @cached_property
+    def exposed(self) -> str:
+        """The value of ``Access-Control-Expose-Headers``."""
+        return ", ".join(self.response_headers)
+
     @classmethod
     def union(cls, vocabularies: Iterable[Vocabulary]) -> Vocabulary:
         """Return the vocabulary of several protocols together."""
@@ -68,10 +73,12 @@ class CorsPolicy:
         allowed = self._allowed_origin(headers.get("origin"))
         if allowed is None:
             return self._vary_header
-        exposed = {"Access-Control-Expose-Headers": ", ".join(vocabulary.response_headers)}
-        # Let the page embed the file, which its own embedder policy would otherwise block.
-        embeddable = {"Cross-Origin-Resource-Policy": "cross-origin"} if policy in _FILE_POLICIES else {}
-        return {"Access-Control-Allow-Origin": allowed, **exposed, **embeddable, **self._vary_header}
+        found = {"Access-Control-Allow-Origin": allowed, "Access-Control-Expose-Headers": vocabulary.exposed}
+        if policy in _FILE_POLICIES:
+            # Let the page embed the file, which its own embedder policy would otherwise block.
+            found["Cross-Origin-Resource-Policy"] = "cross-origin"
+        found.update(self._vary_header)
+        return found
 
     def preflight_headers(self, headers: Mapping[str, str], vocabulary: Vocabulary) -> Mapping[str, str]:
         """Return the headers that a preflight response carries in addition to :meth:`response_headers`."""

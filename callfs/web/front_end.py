@@ -171,8 +171,10 @@ class RestFrontEnd(FrontEnd):
     def finish(self, incoming: Incoming, response: Response) -> Response:
         """Add the CORS headers."""
         site = incoming.site
-        if not site.cross_origin.origins:
+        if not (cross_origin := site.cross_origin).origins:
             return response
-        cors = site.cross_origin.response_headers(incoming.head.headers, response.policy, site.vocabulary)
-        vary = ", ".join(found for headers in (response.headers, cors) if (found := headers.get("Vary")))
-        return replace(response, headers={**response.headers, **cors, **({"Vary": vary} if vary else {})})
+        cors = cross_origin.response_headers(incoming.head.headers, response.policy, site.vocabulary)
+        headers = {**response.headers, **cors}
+        if "Vary" in cors and (own := response.headers.get("Vary")):
+            headers["Vary"] = f"{own}, {cors['Vary']}"
+        return replace(response, headers=headers)

@@ -18,6 +18,7 @@ from callfs.errors import ServerBusy, ServiceUnavailable, UnsupportedMediaType
 from callfs.fs.read import open_by_id
 from callfs.fs.thumbnails import decoder, generator
 from callfs.fs.thumbnails.cache import FILE_NAME, MAX_MEMORY_BYTES, Cache
+from callfs.fs.thumbnails.recent import RecentThumbnails
 from callfs.fs.thumbnails.service import Thumbnails, order_for
 from callfs.fs.thumbnails.types import Variant
 from callfs.fs.types import OpenFile
@@ -53,7 +54,9 @@ class TestGenerator(EngineCase):
         )
         self.generator = queue
         self.addCleanup(queue.stop)
-        self.thumbnails = Thumbnails(queue, lambda _, handler: lambda request: shielded(handler(request)))
+        self.thumbnails = Thumbnails(
+            queue, lambda _, handler: lambda request: shielded(handler(request)), RecentThumbnails(reactor, 0)
+        )
 
     async def open_file(self, inode_id):
         if self.gate is not None:

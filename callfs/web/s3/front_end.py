@@ -148,9 +148,8 @@ class S3FrontEnd(FrontEnd):
             raise PermissionDenied("this request needs a signature")
         if query and head.method in ("PUT", "POST"):
             headers = with_copied_headers(headers, query, "X-Amz-Credential" in query_parameters(head.query))
-        request = request_of(
-            services, incoming, address, Caller(principal, payload, headers, query, authenticate_form)
-        )
+        caller = Caller(principal, payload, headers, query, authenticate_form)
+        request = request_of(services, incoming, address, caller)
         check_supported(headers, operation.name)
         if "x-amz-expected-bucket-owner" in headers and address.bucket:
             await acl.check_owner(request, address.bucket, headers["x-amz-expected-bucket-owner"])

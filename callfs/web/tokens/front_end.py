@@ -1,7 +1,8 @@
 """
 The front end for requests with a token, in the ``Authorization`` header or in the prefix ``/t/TOKEN``.
 
-No other front end verifies tokens, so every request with one passes the allow-list.
+No other front end verifies tokens, so every request with one passes the allow-list, or the narrower rules of
+the short path.
 """
 
 from __future__ import annotations

@@ -40,7 +40,8 @@ class TokenReader:
         principal = self._authenticator.cached_holder(text or "")
         if principal is None or (token := principal.token) is None:
             return None
-        check_period(token, self._now())
+        now = self._now()
+        check_period(token, now)
         read = short_reads.read_of(incoming, principal, raw_path)
         if read is None:
             return None
@@ -48,12 +49,10 @@ class TokenReader:
             token.check_permitted(read.path, "read", "thumbnail")
         else:
             token.check_permitted(read.path, "read")
-        return read
+        return Read(principal, read.path, read.route, (read, token, now))
 
     def respond(self, read: Read, file: CachedFile) -> Response | None:
         """See :class:`callfs.web.server.http.short_path.Reader`."""
-        response, token = self._files.respond(read, file), read.principal.token
-        assert token is not None
-        now = self._now()
-        check_period(token, now)  # it may have expired since, which would make the max-age negative
+        plain_read, token, now = read.request
+        response = self._files.respond(plain_read, file)
         return None if response is None else for_browsers(response, token, now)

@@ -147,9 +147,8 @@ class FileResource:
         if request.parameters:
             if is_thumbnail_request(request):
                 inode = await self._stat(request, "thumbnail")
-                return await ThumbnailRead(
-                    self._filesystem, request, inode, Via.CREDENTIALS, disposition
-                ).response()
+                thumbnail = ThumbnailRead(self._filesystem, request, inode, Via.CREDENTIALS, disposition)
+                return await thumbnail.response()
             if parse_boolean("manifest", request.query("manifest")):
                 return await self._manifest(request)
             selected = selected_paths(request)

@@ -55,7 +55,7 @@ class FileReader:
 
 
 def read_of(incoming: Incoming, principal: Principal, raw_path: str) -> Read | None:
-    """Return the read of a path that starts with :data:`PREFIX`, unless it can only be a directory or an archive."""
+    """Return the read of a path that starts with :data:`PREFIX`, unless it asks for more than a file."""
     path, directory_expected = from_url(raw_path[len(PREFIX) - 1 :].encode("latin-1"))
     if directory_expected:
         return None

@@ -146,9 +146,8 @@ class Exchange:
         if principal.token is not None:
             self.audit.sub = principal.token.sub
         if tracing.TRACE_HEADER in self.head.headers:
-            self._trace_id = tracing.Origin(
-                self.request_id, self.user, tracing.parse_trace(self.head.headers)
-            ).trace_id
+            origin = tracing.Origin(self.request_id, self.user, tracing.parse_trace(self.head.headers))
+            self._trace_id = origin.trace_id
         self._report_if_slow()
         if not isinstance(response.body, bytes) or len(response.body) > SMALL_BODY_BYTES:
             self._task = Task(self._complete(response), self._task_done)  # this may have to wait for the client
@@ -285,9 +284,8 @@ class Exchange:
         """Return the response for the exception being handled, or ``None`` if the client has disconnected."""
         if isinstance(error, CallFSError):
             return None if self.is_disconnected else self._error_response(error)
-        return (
-            None if self.is_disconnected and isinstance(error, CancelledError) else self._internal_error_response()
-        )
+        is_canceled = self.is_disconnected and isinstance(error, CancelledError)
+        return None if is_canceled else self._internal_error_response()
 
     def _error_response(self, error: CallFSError) -> Response:
         self.front_end.note_error(self, error)

@@ -123,10 +123,14 @@ def parse_head(raw: bytes) -> HTTP1Head:
     headers: dict[str, str] = {}
     for line in lines:
         name, _, value = line.partition(":")
-        add_header(headers, name.lower(), value.strip(" \t"))
+        if (name := name.lower()) in headers:
+            add_header(headers, name, value.strip(" \t"))
+        else:
+            headers[name] = value.strip(" \t")  # a call for each of a browser's headers would be slower
     http_1_1 = version == "HTTP/1.1"
     host, body_length = _host(headers, http_1_1), _body_length(headers, http_1_1)
     authority, path, query = _split_target(target)
+    connection = headers.get("connection", "keep-alive")
     return HTTP1Head(
         method=method,
         path=path,
@@ -135,7 +139,7 @@ def parse_head(raw: bytes) -> HTTP1Head:
         headers=headers,
         body_length=body_length,
         http_1_1=http_1_1,
-        keep_alive=http_1_1 and "close" not in tokens(headers.get("connection")),
+        keep_alive=http_1_1 and (connection == "keep-alive" or "close" not in tokens(connection)),
         raw=raw,
     )
 
