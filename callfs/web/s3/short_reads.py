@@ -29,7 +29,6 @@ class ObjectReader:
     def recognize(self, incoming: Incoming) -> Read | None:
         """See :class:`callfs.web.server.http.short_path.Reader`."""
         services, head = self._services, incoming.head
-        services.filesystem.buckets.check_available()
         address = keys.address_of(head.host, head.path, services.settings.domains)
         if not address.key or address.key.endswith("/") or head.path in health.PATHS:
             return None

@@ -69,7 +69,6 @@ class S3Authenticator:
         head = incoming.head
         query = query_parameters(head.query) if head.query else {}
         claim, headers = self._parse(head, address, query)
-        _check_no_session(headers)
         if claim is None or _signs_undeclared_hash(head):
             return None
         principal, secrets = self._authenticator.cached_signer(claim.access_key) or (ANONYMOUS, ())

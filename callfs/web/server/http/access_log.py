@@ -13,17 +13,21 @@ _INTERNAL = "/v1/internal"
 OTHER_METHOD = "OTHER"
 
 
-def report(context: Context, summary: RequestSummary, more_follow: bool = False) -> None:
-    """Log the access event and update the metrics. ``more_follow`` means another report follows immediately."""
-    method, is_internal = summary.method, summary.route.startswith(_INTERNAL)
-    is_probe = is_internal and method == "HEAD" and summary.status == 404  # every peer sends several per minute
+def log_access(context: Context, summary: RequestSummary, more_follow: bool = False) -> None:
+    """Log the access event. ``more_follow`` means another one follows immediately."""
+    # Every peer sends several probes per minute.
+    is_probe = summary.status == 404 and summary.method == "HEAD" and summary.route.startswith(_INTERNAL)
     log_request(context.log, summary, LogLevel.debug if is_probe else LogLevel.info, more_follow)
+
+
+def count_request(context: Context, summary: RequestSummary) -> None:
+    """Add a finished request to the metrics."""
     metrics = context.metrics
     metrics.request_ended(summary.bytes_in, summary.bytes_out)
-    if is_internal:
-        metrics.internal_request(method, summary.route, summary.status)
+    if summary.route.startswith(_INTERNAL):
+        metrics.internal_request(summary.method, summary.route, summary.status)
     else:
-        metrics.http_request(method, summary.route, summary.status, summary.duration_seconds)
+        metrics.http_request(summary.method, summary.route, summary.status, summary.duration_seconds)
 
 
 def report_if_slow(context: Context, method: str, route: str, seconds: float, request_id: str, user: str) -> None:
@@ -52,19 +56,18 @@ def report_rejection(
 ) -> None:
     """Log and count a request that could not be parsed."""
     context.metrics.request_started()
-    report(
-        context,
-        RequestSummary(
-            method=OTHER_METHOD,
-            route=NO_ROUTE,
-            status=status,
-            bytes_in=0,
-            bytes_out=bytes_out,
-            duration_seconds=0.0,
-            request_id=request_id,
-            user="",
-            client_address=client_address,
-            aborted=False,
-            audit=AuditDetails(reason=reason),
-        ),
+    summary = RequestSummary(
+        method=OTHER_METHOD,
+        route=NO_ROUTE,
+        status=status,
+        bytes_in=0,
+        bytes_out=bytes_out,
+        duration_seconds=0.0,
+        request_id=request_id,
+        user="",
+        client_address=client_address,
+        aborted=False,
+        audit=AuditDetails(reason=reason),
     )
+    log_access(context, summary)
+    count_request(context, summary)

@@ -1,9 +1,12 @@
 """
 Batched processing of the small requests that arrive in one reactor iteration.
 
-All requests are started, then all are logged, then all responses are sent. Running one step for many requests is
-faster than running every step for each request in turn, because the code stays in the CPU caches. It also wakes a
-local proxy only once for many responses.
+All requests are started, then all are logged, then all responses are sent, and then all are counted. Running one
+step for many requests is faster than running every step for each request in turn, because the code stays in the CPU
+caches. It also wakes a local proxy only once for many responses.
+
+A client that has its response can find the request in the log. It also finds it in the metrics, because this
+process reads no further request before it has counted the batch.
 """
 
 from __future__ import annotations
@@ -39,6 +42,8 @@ class RequestBatcher:
         self._reads: list[Exchange] = []
         self._reports: list[Report] = []
         self._responses: list[Step] = []
+        self._counts: list[Step] = []
+        self._last_reader: int | None = None
         self._is_scheduled = False
 
     def start(self, step: Step) -> None:
@@ -47,10 +52,21 @@ class RequestBatcher:
         if not self._is_scheduled:
             self._schedule()
 
-    def read(self, exchange: Exchange) -> None:
-        """Offer a request to the short path after this iteration's reads, and start it if that declines."""
+    def read(self, exchange: Exchange, connection: int | None = None) -> None:
+        """
+        Offer a request to the short path after this iteration's reads, and start it if that declines.
+
+        :param connection: identifies a connection that has no further request. If that has also sent the previous
+            read, it is probably the only busy one, and is served at once.
+        """
         self._reads.append(exchange)
-        if not self._is_scheduled:
+        is_alone, self._last_reader = connection is not None and connection == self._last_reader, connection
+        if self._is_scheduled:
+            return
+        if is_alone:
+            self._is_scheduled = True
+            self._run_batch()
+        else:
             self._schedule()
 
     def respond(self, step: Step) -> None:
@@ -62,11 +78,18 @@ class RequestBatcher:
             self._schedule()
 
     def report(self, step: Report) -> None:
-        """Log and count a request before the queued responses are sent, or immediately if there are none."""
+        """Log a request before the queued responses are sent, or immediately if there are none."""
         if self._responses:
             self._reports.append(step)
         else:
             step(False)
+
+    def count(self, step: Step) -> None:
+        """Update the metrics after the queued responses have been sent, or immediately if there are none."""
+        if self._responses:
+            self._counts.append(step)
+        else:
+            step()
 
     def _schedule(self) -> None:
         self._is_scheduled = True
@@ -79,9 +102,11 @@ class RequestBatcher:
         if self._reads and self._short_path is not None:
             reads, self._reads = self._reads, []
             for first in range(0, len(reads), MAX_BATCH):
-                if declined := self._short_path.serve(reads[first : first + MAX_BATCH]):
+                if declined := self._short_path.serve(reads[first : first + MAX_BATCH], self._counts.append):
                     _run([exchange.start for exchange in declined])
         self._send()
+        counts, self._counts = self._counts, []
+        _run(counts)
         self._is_scheduled = False
         if self._starts or self._reads:
             # These requests were pipelined behind others, so they join the next batch.
@@ -96,8 +121,10 @@ class RequestBatcher:
         """Run the queued reports. Call this before sending a response."""
         if self._reports:
             reports, self._reports = self._reports, []
-            _run(reports[:-1], True)
-            _run(reports[-1:], False)
+            last = reports.pop()
+            if reports:
+                _run(reports, True)
+            _run((last,), False)
 
 
 def _run(steps: Sequence[Callable[..., None]], *arguments: object) -> None:

@@ -236,7 +236,7 @@ class Channel(ResponseWriter):
             if self._read_closed and not body.complete:
                 exchange.body_truncated()
         if body.complete and self._has_socket:
-            if not exchange.offer_to_short_path():
+            if not exchange.offer_to_short_path(None if rest else id(self)):
                 self._context.batcher.start(exchange.start)
         elif self._has_socket and self._is_small_body_coming(head):
             self._delayed_start = self._context.clock.callLater(BODY_GRACE_SECONDS, exchange.start)

@@ -28,7 +28,7 @@ from callfs.web.errors import internal_error
 from callfs.web.messages import Request, Response
 from callfs.web.query import query_parameters
 from callfs.web.server.http import short_path
-from callfs.web.server.http.access_log import NO_ROUTE, OTHER_METHOD, report, report_if_slow
+from callfs.web.server.http.access_log import NO_ROUTE, OTHER_METHOD, count_request, log_access, report_if_slow
 from callfs.web.server.http.context import Context
 from callfs.web.server.http.front_end import Upgraded
 from callfs.web.server.http.paced_output import PacedOutput
@@ -127,8 +127,12 @@ class Exchange:
         self.audit = AuditDetails()
         self._requester = body.requester = Requester(context.clock, self)
 
-    def offer_to_short_path(self) -> bool:
-        """Queue a request that may be an ordinary read, and return true. Otherwise the caller must start it."""
+    def offer_to_short_path(self, connection: int | None = None) -> bool:
+        """
+        Take over a request that may be an ordinary read, and return true. Otherwise the caller must start it.
+
+        :param connection: see :meth:`callfs.web.server.http.batching.RequestBatcher.read`.
+        """
         site, head = self.site, self.head
         if site.short_path is None or head.method not in short_path.METHODS or head.body_length != 0:
             return False
@@ -136,7 +140,7 @@ class Exchange:
             return False
         if not short_path.HEADERS.issuperset(head.headers):
             return False
-        site.batcher.read(self)
+        site.batcher.read(self, connection)
         return True
 
     def answer(self, principal: Principal, route: str, response: Response) -> None:
@@ -469,5 +473,6 @@ class Exchange:
             trace_id=self._trace_id,
             audit=self.audit,
         )
-        self.site.batcher.report(partial(report, self.site, summary))
+        self.site.batcher.report(partial(log_access, self.site, summary))
+        self.site.batcher.count(partial(count_request, self.site, summary))
         self._transport.exchange_ended()

@@ -15,7 +15,8 @@ Each step runs for a whole batch before the next, which keeps its code in the CP
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
@@ -76,6 +77,9 @@ class Read(msgspec.Struct, frozen=True):
     request: Any
 
 
+_Answer = tuple["Exchange", Read, CachedFile, Response]
+
+
 class Reader(Protocol):
     """The short path of one front end. A method declines by returning ``None``, or by raising a CallFSError."""
 
@@ -98,24 +102,31 @@ class ShortPath:
         self.readers: dict[FrontEnd, Reader] = {}
         self._metrics = metrics
 
-    def serve(self, exchanges: Sequence[Exchange]) -> list[Exchange]:
-        """Answer at most :data:`MAX_BATCH` requests, and return those that the caller must start instead."""
+    def serve(
+        self, exchanges: Sequence[Exchange], afterwards: Callable[[Callable[[], None]], None]
+    ) -> list[Exchange]:
+        """
+        Answer at most :data:`MAX_BATCH` requests, and return those that the caller must start instead.
+
+        :param afterwards: takes a step that can wait until the responses have been sent.
+        """
         try:
             answers, declined = self._prepare(exchanges)
         except Exception:
             _log.failure("the short path for reads failed; the ordinary path serves the requests")
             return list(exchanges)
-        for _, _, file, _ in answers:
-            self.files.count(file)
-        self._metrics.short_reads(len(answers))
         for exchange, read, _, response in answers:
             exchange.answer(read.principal, read.route, response)
+        afterwards(partial(self._count, answers))
         return declined
 
-    def _prepare(
-        self, exchanges: Sequence[Exchange]
-    ) -> tuple[list[tuple[Exchange, Read, CachedFile, Response]], list[Exchange]]:
-        recognized, answers, declined = [], [], []
+    def _count(self, answers: Sequence[_Answer]) -> None:
+        self._metrics.short_reads(len(answers))
+        for _, _, file, _ in answers:
+            self.files.count(file)
+
+    def _prepare(self, exchanges: Sequence[Exchange]) -> tuple[list[_Answer], list[Exchange]]:
+        recognized, principals, paths, answers, declined = [], [], [], [], []
         reset = IS_STRICT.set(True)  # whether ".." is allowed is left to the ordinary path
         try:
             for exchange in exchanges:
@@ -128,12 +139,13 @@ class ShortPath:
                     declined.append(exchange)
                 else:
                     recognized.append((exchange, reader, read))
+                    principals.append(read.principal)
+                    paths.append(read.path)
         finally:
             IS_STRICT.reset(reset)
         if not recognized:
             return [], declined
-        files = self.files.find([each[2].principal for each in recognized], [each[2].path for each in recognized])
-        for (exchange, reader, read), file in zip(recognized, files, strict=True):
+        for (exchange, reader, read), file in zip(recognized, self.files.find(principals, paths), strict=True):
             try:
                 response = None if file is None else reader.respond(read, file)
             except CallFSError:
