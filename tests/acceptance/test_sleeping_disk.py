@@ -12,6 +12,7 @@ import pytest
 from callfs.cli.doctor import check_node
 from callfs.config.loader import load
 from callfs.model import Instance
+from tests.acceptance.test_metrics import value
 from tests.support.daemon import merged
 from tests.support.slow_disk import slow_disk
 from tests.support.startup import wait_for_jobs, wait_until_checked
@@ -94,6 +95,25 @@ def test_cold_requests_do_not_stop_the_node(disk, start, is_rotating):
             disk.wake()
     assert [each.result().status for each in pending] == [each[4] for each in requests]
     assert pending[1].result().body == LARGE
+
+
+def test_the_short_path_serves_a_quiet_node_only_from_memory(disk, start):
+    node = start(is_rotating=False)
+    for name in ("warm", "cold"):
+        send(node, "PUT", f"/v1/files/{name}", name.encode() * 1000)
+    for _ in range(4):  # an unknown disk is trusted at first
+        wait_until_idle(node)
+    eventually(lambda: send(node, "GET", "/v1/files/warm") and value(node, "callfs_http_short_reads_total"))
+    disk.drop_cache()
+    disk.spin_down()
+    with ThreadPoolExecutor(1) as threads:
+        try:
+            pending = threads.submit(send, node, "GET", "/v1/files/cold")
+            eventually(lambda: disk.state.is_awaited)
+            assert node.health("/health").status == 200
+        finally:
+            disk.wake()
+    assert pending.result().body == b"cold" * 1000
 
 
 @pytest.mark.parametrize("workers", [1, 2])

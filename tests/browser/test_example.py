@@ -57,6 +57,10 @@ class Example:
         with socket.socket() as probe:
             return probe.connect_ex(("127.0.0.1", self.port)) == 0
 
+    def operator_key(self):
+        node = next(pid for pid in process_tree(self.process.pid) if b"\0serve\0" in command_line(pid))
+        return Path(f"/proc/{node}/environ").read_text().partition("CALLFS_ROOT_PASSWORD=")[2].partition("\0")[0]
+
     def close(self):
         """Stop the example, which must leave no process behind."""
         if self.process.poll() is None:
@@ -136,6 +140,16 @@ def test_200_pictures_load_once(page, example, files):
     if first.keys() != second.keys():  # a new hour has begun, and with it a new token
         second = visit("3")
     assert all(each["fromDiskCache"] for each in second.values())
+
+    def short_reads():
+        with closing(http.Client(("127.0.0.1", example.node_port), example.operator_key())) as client:
+            text = client.request("GET", "/metrics").body.decode()
+        return float(text.partition("\ncallfs_http_short_reads_total ")[2].split()[0])
+
+    page.context.new_cdp_session(page).send("Network.clearBrowserCache")
+    before = short_reads()
+    visit("4")
+    assert short_reads() - before > 100
 
 
 def test_upload_delete_and_upload_again(page, files):

@@ -16,11 +16,11 @@ from twisted.python.threadpool import ThreadPool
 from callfs.backends.interfaces import ContentReader
 from callfs.errors import ServerBusy, ServiceUnavailable, UnsupportedMediaType
 from callfs.fs.read import open_by_id
-from callfs.fs.thumbnails import decoder, generator
+from callfs.fs.thumbnails import decoder, generator, recent
 from callfs.fs.thumbnails.cache import FILE_NAME, MAX_MEMORY_BYTES, Cache
 from callfs.fs.thumbnails.recent import RecentThumbnails
 from callfs.fs.thumbnails.service import Thumbnails, order_for
-from callfs.fs.thumbnails.types import Variant
+from callfs.fs.thumbnails.types import Thumbnail, Variant
 from callfs.fs.types import OpenFile
 from callfs.model import Principal
 from callfs.runtime.deferreds import shielded
@@ -54,8 +54,9 @@ class TestGenerator(EngineCase):
         )
         self.generator = queue
         self.addCleanup(queue.stop)
+        self.patch(recent, "MAX_BYTES", 0)
         self.thumbnails = Thumbnails(
-            queue, lambda _, handler: lambda request: shielded(handler(request)), RecentThumbnails(reactor, 0)
+            queue, lambda _, handler: lambda request: shielded(handler(request)), RecentThumbnails(reactor)
         )
 
     async def open_file(self, inode_id):
@@ -303,3 +304,17 @@ class TestCache:
             assert cache.get("key") is None
         cache.put("key", b"value")
         assert cache.get("key") == b"value"
+
+
+def test_recent_thumbnails_are_limited_in_size_and_age(monkeypatch):
+    monkeypatch.setattr(recent, "MAX_BYTES", 3000)
+    clock, tile = Clock(), Thumbnail("image/webp", bytes(1000))
+    kept = RecentThumbnails(clock)
+    kept.add("large", Thumbnail("image/webp", bytes(recent.MAX_THUMBNAIL_BYTES + 1)))
+    for key in "abac":
+        kept.get(key) or kept.add(key, tile)
+    assert [kept.get(key) for key in ("large", "a", "b", "c")] == [None, tile, None, tile]
+    clock.advance(recent.KEEP_SECONDS)
+    assert kept.get("a") is None
+    kept.add("a", Thumbnail("image/webp", b"", is_cached=False))
+    assert kept.get("a") is None

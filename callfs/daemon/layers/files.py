@@ -69,7 +69,7 @@ def build_files(
         config.backend.localfs_root_path, config.thumbnails.cache_size, partial(disk_low_bytes, config.server)
     )
     generator = _build_thumbnail_generator(runtime, context, cache)
-    recent = RecentThumbnails(reactor, config.thumbnails.cache_size)
+    recent = RecentThumbnails(reactor)
     filesystem = Filesystem(
         context,
         link_secrets=encode_secrets(config.auth.single_use_link_secret),

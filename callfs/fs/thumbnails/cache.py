@@ -90,11 +90,11 @@ class Cache:
 
         return self._in_transaction(read)
 
-    def put(self, key: str, value: bytes, source: bytes = b"") -> None:
-        """Store a value, unless the disk is short of space."""
+    def put(self, key: str, value: bytes, source: bytes = b"") -> bool:
+        """Store a value, unless the disk is short of space. Return whether it was stored."""
 
-        def write(connection: sqlite3.Connection) -> None:
-            if self._has_space():
+        def write(connection: sqlite3.Connection) -> bool:
+            if has_space := self._has_space():
                 name = self._name(key)
                 stored = self._encrypted(context_of("thumbnail", key), value)
                 connection.execute("INSERT OR REPLACE INTO entries VALUES (?, ?)", (name, stored))
@@ -106,8 +106,9 @@ class Cache:
                     break
                 _delete_entry(connection, oldest[0])
             self._is_failing = False
+            return has_space
 
-        self._in_transaction(write)
+        return bool(self._in_transaction(write))
 
     def sources(self, after_name: str, limit: int) -> list[tuple[str, bytes | None]]:
         """

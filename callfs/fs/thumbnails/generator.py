@@ -191,7 +191,7 @@ class Generator:
         await self._threads.run(self._cache.close)
         self._pool.stop()
 
-    async def _use_cache(self, method: Callable[..., bytes | None], *args: object) -> bytes | None:
+    async def _use_cache(self, method: Callable[..., T], *args: object) -> T | None:
         """Call a method of the cache under the current key. Skip it if that key is unknown or missing."""
         try:
             self._cache.encryption_key = await self._disk_key()
@@ -235,12 +235,14 @@ class Generator:
             result = await self._result(job, turn)
             if isinstance(result, NoThumbnail) and result.kind == "unsupported":
                 result = NoThumbnail(result.kind, result.reason, self._clock.seconds() + FAILURE_SECONDS)
-            encoded = encode(result)
+            encoded, is_cached = encode(result), False
             if isinstance(result, Thumbnail) or result.kind == "unsupported":
                 async with self._changing:
                     if job.is_cacheable:
                         source = f"{job.order.inode_id} {job.order.content_id}".encode()
-                        await self._use_cache(self._cache.put, job.order.key, encoded, source)
+                        is_cached = bool(await self._use_cache(self._cache.put, job.order.key, encoded, source))
+            if isinstance(result, Thumbnail) and not is_cached:
+                encoded = encode(Thumbnail(result.content_type, result.data, is_cached=False))
             del self._jobs[job.order.key]
             while job.waiters:
                 del job.waiters[waiter := next(iter(job.waiters))]

@@ -19,13 +19,10 @@ class RecentThumbnails:
     A cache in memory, which evicts the least recently used thumbnail.
 
     A key names immutable content, and only a file that has this content leads to it. No entry can thus be outdated.
-
-    :param cache_bytes: the size of the node's cache, which also limits this one.
     """
 
-    def __init__(self, clock: IReactorTime, cache_bytes: int) -> None:
+    def __init__(self, clock: IReactorTime) -> None:
         self._clock = clock
-        self._max_bytes = min(cache_bytes, MAX_BYTES)
         self._entries: dict[str, Thumbnail] = {}
         self._bytes = 0
         self._expires_seconds = 0.0
@@ -39,13 +36,13 @@ class RecentThumbnails:
         return thumbnail
 
     def add(self, key: str, thumbnail: Thumbnail) -> None:
-        """Keep a thumbnail, unless it is large."""
+        """Keep a thumbnail, unless it is large or the node's cache has refused it."""
         self._expire()
-        if len(thumbnail.data) > MAX_THUMBNAIL_BYTES or key in self._entries:
+        if not thumbnail.is_cached or len(thumbnail.data) > MAX_THUMBNAIL_BYTES or key in self._entries:
             return
         self._entries[key] = thumbnail
         self._bytes += len(thumbnail.data) + _ENTRY_BYTES
-        while self._bytes > self._max_bytes:
+        while self._bytes > MAX_BYTES:
             self._bytes -= len(self._entries.pop(next(iter(self._entries))).data) + _ENTRY_BYTES
 
     def _expire(self) -> None:

@@ -20,11 +20,16 @@ _REVISION = 3
 """Increase this when the decoder's results change, so that nodes and browsers do not use cached ones."""
 
 
-class Thumbnail(msgspec.Struct, frozen=True, tag=True):
-    """An encoded image."""
+class Thumbnail(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
+    """
+    An encoded image.
+
+    :param is_cached: whether the node's cache has it. Only then may a process keep it in memory.
+    """
 
     content_type: str
     data: bytes
+    is_cached: bool = True
 
 
 class NoThumbnail(msgspec.Struct, frozen=True, tag=True):

@@ -1,9 +1,12 @@
 """The decision whether a short query may run on the reactor thread."""
 
+import os
+from contextlib import closing
 from types import SimpleNamespace
 
-from callfs.metadata.sqlite import disk_waits
+from callfs.metadata.sqlite import disk_waits, residency
 from callfs.metadata.sqlite.disk_waits import DiskWaits
+from callfs.metadata.sqlite.residency import MappedFile
 from callfs.runtime.block_devices import is_on_hard_disk
 
 
@@ -27,6 +30,39 @@ def test_few_queries_go_to_a_thread_and_many_do_not():
     assert handoffs(waits, 30, 600, 10) == 6000
     assert handoffs(waits, 630, 0.1, 4000) == 400  # the first requests after idle time
     assert handoffs(waits, 631, 20, 4000) < 0.02 * 20 * 4000
+
+
+def test_a_batch_needs_a_busy_disk_or_a_database_in_memory():
+    def unexpected():
+        raise AssertionError
+
+    assert not DiskWaits(True, 0).admit_batch(0, 1, unexpected)
+    waits = DiskWaits(False, 0)
+    assert waits.admit_batch(29, 1, unexpected)
+    assert not waits.admit_batch(100, 1, lambda: False)
+    assert waits.admit_batch(100, 1, lambda: True)
+    assert not waits.admit_batch(100, 1, lambda: False)  # the proof is not remembered
+    assert handoffs(waits, 100, 0.2, 4000) > 490
+    assert all(waits.admit_batch(100.2 + number / 100, 32, lambda: number == 0) for number in range(1000))  # noqa: B023
+    assert not waits.admit_batch(110.4, 32, lambda: False)
+
+
+def test_a_file_is_resident_only_if_all_its_pages_are(tmp_path):
+    path = tmp_path / "file"
+    assert not MappedFile(path).is_resident()
+    path.write_bytes(b"x" * 10_000)
+    with closing(MappedFile(path)) as mapped:
+        assert mapped.is_resident()
+        os.truncate(path, 20_000)
+        assert not mapped.is_resident()
+        path.write_bytes(b"x" * 20_000)
+        assert mapped.is_resident()
+        os.truncate(path, residency.MAX_BYTES + 1)
+        assert not mapped.is_resident()
+        path.unlink()
+        assert not mapped.is_resident()
+        path.write_bytes(b"")
+        assert not mapped.is_resident()
 
 
 def test_a_stalled_query_starts_a_minute_of_distrust():

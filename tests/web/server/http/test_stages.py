@@ -35,6 +35,12 @@ class TestStages(SynchronousTestCase):
         assert self.seen == ["begin a", "begin b", "report a,", "report b", "answer a", "answer b"]
         assert self.clock.getDelayedCalls() == []
 
+    def test_counting_comes_last(self) -> None:
+        self.stages.start(partial(self.serve, "a"))
+        self.stages.start(lambda: self.stages.count(partial(self.seen.append, "count a")))
+        self.clock.advance(0)
+        assert self.seen == ["begin a", "report a", "answer a", "count a"]
+
     def test_a_long_turn(self) -> None:
         """The first answers don't wait for its end."""
         for number in range(MAX_PENDING_RESPONSES + 1):
