@@ -66,6 +66,10 @@ FILES = {
 OTHER_TARGETS = ["/pub", "/pub/", "/pub/missing", "/pub/inline.txt/", "/pub/../pub/inline.txt", "/pub//inline.txt"]
 
 
+def forged(credential):
+    return credential[:-8] + ("0" if credential[-8] != "0" else "1") + credential[-7:]
+
+
 class Request(NamedTuple):
     target: str
     headers: dict
@@ -113,9 +117,9 @@ class Node:
         admin.set_grants("/team", {"group:team": "read"})
         stored = {user: admin.create_key(user=user).key for user in ("guest", "member")}
         stored["scoped"] = admin.create_key(user="member", path="/team/sub", level="read").key
-        self.keys = {**self.daemon.keys, **stored, "wrong": "wrong", "forged": stored["member"][:-4] + "AAAA"}
+        self.keys = {**self.daemon.keys, **stored, "wrong": "wrong", "forged": forged(stored["member"])}
         self.cookies = {user: self._cookie(user) for user in ("alice", "guest")}
-        self.cookies |= {f"forged-{user}": cookie[:-4] + "AAAA" for user, cookie in self.cookies.items()}
+        self.cookies |= {f"forged-{user}": forged(cookie) for user, cookie in self.cookies.items()}
         s3_key = admin.create_key(user="guest", s3=True)
         self.signers = {
             "alice": "alice",
@@ -378,7 +382,8 @@ def test_a_signed_url_cannot_bring_in_an_option(node):
     )
     signed = node.signed("alice", "/pub/inline.txt", query="x-amz-expected-bucket-owner=somebody")
     for request in (Request(target_of(url), {}, is_s3=True), signed):
-        assert node.warm_answer(request).status == 403
+        eventually(lambda: node.is_short(node.signed("alice", "/pub/inline.txt")), what="a short read")
+        assert node.send(request).status == 403
 
 
 @pytest.mark.parametrize("size", [900, 30_000], ids=["inline", "blob"])
