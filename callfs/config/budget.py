@@ -32,6 +32,10 @@ _MIN_TRANSFER_BYTES = 24 * MIB
 _INITIAL_PART_BYTES = 24 * MIB
 _MIN_INITIAL_PART_BYTES = 12 * MIB
 
+_MAX_MAIN_CONNECTIONS = 64
+_MAX_TRANSFER_COST_BYTES = 11 * MIB // 2
+"""The largest reservation of one transfer."""
+
 _MAX_SUSPENDED_DOWNLOAD_BYTES = 400 * 1024
 """The worst case: two TLS connections, to the client and to another node, with the data in their kernel buffers."""
 
@@ -42,7 +46,9 @@ class Budget:
     The limits that follow from a node's memory and cores.
 
     :param needed_bytes: the sum of the fixed costs and the smallest shares. It can exceed ``total_bytes``.
-    :param workers: the number of processes that serve clients.
+    :param workers: the number of processes that serve clients. With ``auto``, they start when they are needed.
+    :param main_connections: the number of connections that the main process may serve until then. If each begins a
+        transfer at the same moment, none has to wait for memory.
     :param password_hashes: the number of concurrent password hashes. Only the main process computes any.
     :param decoder_bytes: the memory limit of each thumbnail decoder.
     :param transfer_bytes: each process's memory for transfers, apart from ``part_bytes``.
@@ -54,6 +60,7 @@ class Budget:
     total_bytes: int
     needed_bytes: int
     workers: int
+    main_connections: int
     password_hashes: int
     decoders: int
     decoder_bytes: int
@@ -89,10 +96,13 @@ def divide(config: Config, cores: int, usable_bytes: int) -> Budget:
     initial_part_bytes = part_bytes
     if config.limits.memory == AUTO:  # the machine's memory may be meant for other programs too
         initial_part_bytes = min(part_bytes, max(_INITIAL_PART_BYTES // workers, _MIN_INITIAL_PART_BYTES))
+    # One client gets three quarters of the memory for transfers.
+    main_connections = min(_MAX_MAIN_CONNECTIONS, (per_process - part_bytes) * 3 // 4 // _MAX_TRANSFER_COST_BYTES)
     return Budget(
         total_bytes=total,
         needed_bytes=needed,
         workers=workers,
+        main_connections=main_connections,
         password_hashes=hashes,
         decoders=decoders,
         decoder_bytes=decoder_bytes,

@@ -11,6 +11,8 @@ from twisted.python.threadpool import ThreadPool
 
 from callfs.auth.rate_limit import RateLimiter
 from callfs.backends.peer.suspicion import SuspicionTable
+from callfs.backends.s3.part_memory import PartMemory
+from callfs.config.budget import Budget
 from callfs.config.schema import Config
 from callfs.daemon.metadata import Locks
 from callfs.daemon.storage import LocalDisk, SharedBucket
@@ -19,6 +21,7 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.sqlite.readers import Lookups
 from callfs.runtime.fair_queue import Queues
 from callfs.runtime.ipc import Procedure
+from callfs.runtime.transfer_memory import TransferMemory
 from callfs.storage.upload_slots import LocalSlots, Slots
 from callfs.telemetry.metrics import Metrics
 from callfs.web.rest.system import Render
@@ -26,6 +29,7 @@ from callfs.web.server.site import CallFSSite
 
 if TYPE_CHECKING:
     from callfs.daemon.cluster import Membership
+    from callfs.daemon.layers.runtime import Pools
 
 
 class ServedNode(Protocol):
@@ -54,6 +58,26 @@ class ServedNode(Protocol):
     @property
     def bucket(self) -> SharedBucket | None:
         """The S3 backend, which may not have been verified yet."""
+
+    @property
+    def metrics(self) -> Metrics:
+        """The main process's metrics."""
+
+    @property
+    def budget(self) -> Budget:
+        """The division of the node's memory."""
+
+    @property
+    def memory(self) -> TransferMemory:
+        """The main process's memory for transfers."""
+
+    @property
+    def part_memory(self) -> PartMemory:
+        """Its memory for the parts of uploads to the bucket."""
+
+    @property
+    def pools(self) -> Pools:
+        """Its thread pools."""
 
 
 class ProcessModel:

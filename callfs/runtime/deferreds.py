@@ -285,6 +285,11 @@ class BackgroundTasks:
         Task(work, functools.partial(self._on_result, outer))
         return outer
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether no work is in flight."""
+        return not self._in_flight
+
     def wait_idle(self) -> Deferred[None]:
         """Return a Deferred that fires when no work is in flight."""
         return self._idle.wait() if self._in_flight else succeed(None)

@@ -67,6 +67,7 @@ class Metrics(MetricRegistry):
         in_flight = self._gauge("callfs_http_requests_in_progress", "Requests in flight.")
         in_flight.set_function(lambda: self._open_requests)
         self._connections = self._gauge("callfs_http_connections", "Open client connections.")
+        self._workers = self._gauge("callfs_workers", "Running worker processes, including the one for HTTP/3.")
         self._refused_connections = self._counter(
             "callfs_http_connections_refused_total", "Connections refused because of limits.max_connections."
         )
@@ -305,6 +306,10 @@ class Metrics(MetricRegistry):
     def connections(self, count: int) -> None:
         """Set the number of open client connections."""
         self._connections.set(count)
+
+    def workers(self, count: Callable[[], int]) -> None:
+        """Set the function that returns the number of running workers."""
+        self._workers.set_function(count)
 
     def connection_refused(self) -> None:
         """Count a connection that was refused because of ``limits.max_connections``."""

@@ -2,6 +2,8 @@
 Worker processes that serve a node's clients (``server.workers``).
 
 - ``pool``: starts, replaces and stops the workers; runs in the main process
+- ``on_demand``: decides with ``server.workers: auto`` which connections need a worker, and when one leaves
+- ``load``: the rules for those decisions
 - ``distribution``: balances connections across the workers
 - ``main_process``: the main process's handlers for calls from workers
 - ``fork_server``: the process from which workers are forked
@@ -36,5 +38,6 @@ Locks              Local path locks stay within each process. The main process a
 
 Workers never hold a lock file. If the main process dies, its sockets close and all workers exit. A dead worker is
 replaced, the connections that it had not yet taken go to other workers, and its staged blobs are removed after a
-minute. While no worker is available, the main process serves requests itself.
+minute. While no worker is available, the main process serves requests itself. With ``auto``, it also serves a light
+load, and a dead worker is replaced only when one is needed.
 """

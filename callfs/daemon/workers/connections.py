@@ -12,7 +12,7 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from callfs.web.server.site import CallFSSite
+from callfs.web.server.site import CallFSSite, http1_channel
 
 _MESSAGE = struct.Struct("=QB")
 """The numbers of a connection and of the listener that accepted it."""
@@ -98,9 +98,23 @@ class HandoffConnection(Protocol):
     def makeConnection(self, transport: Any) -> None:
         """Hand the connection to a worker, or serve it in this process if that fails."""
         if not self._hand_over(self, transport):
-            self._local_protocol = self._serve_here(lambda _: self.ended())
-            transport.protocol = self._local_protocol
-            self._local_protocol.makeConnection(transport)
+            self.serve_here(transport)
+
+    def serve_here(self, transport: Any) -> None:
+        """Serve the connection in this process."""
+        self._local_protocol = self._serve_here(lambda _: self.ended())
+        transport.protocol = self._local_protocol
+        self._local_protocol.makeConnection(transport)
+
+    @property
+    def is_http1(self) -> bool:
+        """Whether this process serves the connection, and knows that it uses HTTP/1."""
+        return http1_channel(self._local_protocol) is not None
+
+    def ask_to_reconnect(self) -> None:
+        """If :attr:`is_http1`, ask the client to reconnect after its next response."""
+        if (channel := http1_channel(self._local_protocol)) is not None:
+            channel.ask_to_reconnect()
 
     def ended(self) -> None:
         """Report that the connection has ended."""

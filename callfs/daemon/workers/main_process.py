@@ -110,6 +110,10 @@ class MainProcessModel(ProcessModel):
         reply = with_timeout(worker.call("samples"), _SAMPLES_TIMEOUT_SECONDS, self._reactor, TimeoutError)
         return reply.addCallback(partial(self._metrics.update, worker))
 
+    def update_samples(self, worker: Channel, samples: bytes) -> None:
+        """Store the latest metric samples of a worker."""
+        self._metrics.update(worker, samples)
+
     # Handlers
 
     def channel_to_worker(

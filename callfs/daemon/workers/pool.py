@@ -26,7 +26,8 @@ from callfs.daemon.workers.datagrams import DelegatedPort
 from callfs.daemon.workers.distribution import ConnectionBalancer, WorkerConnections
 from callfs.daemon.workers.fork_server import ForkServer, extra_modules, reap
 from callfs.daemon.workers.main_process import MainProcessModel
-from callfs.daemon.workers.stores import ConnectionBudget, StoreShare, with_connections
+from callfs.daemon.workers.on_demand import OnDemand
+from callfs.daemon.workers.stores import ConnectionBudget, StoreShare, uses_database_server, with_connections
 from callfs.errors import CallFSError, MetadataUnavailable, StartupError
 from callfs.metadata.sqlite.store import SqliteStore
 from callfs.runtime.clock import system_clock
@@ -67,13 +68,14 @@ class _Worker:
         self.store: StoreShare
         self.pid = 0
         """The process ID, or 0 until the worker is serving."""
+        self.has_retired = False
 
 
 class WorkerPool(MainProcessModel):
     """
     The worker processes of this node.
 
-    :param size: the number of workers.
+    :param size: the number of workers. With ``server.workers: auto``, it is their maximum.
     :param config: the node's configuration.
     :param observer: the log observer, whose output the workers share.
     :param fork_server: the fork server, which is started if it is not already running.
@@ -91,7 +93,10 @@ class WorkerPool(MainProcessModel):
         self._observer = observer
         self._log_relay: LogRelay | None = None
         self._fork_server = fork_server
-        self._distribution = ConnectionBalancer(reactor)
+        self._is_auto = config.server.workers == AUTO
+        self._distribution = ConnectionBalancer(reactor, self._is_auto)
+        self._on_demand: OnDemand | None = None
+        self._has_reported_failure = False
         self._port: DelegatedPort | None = None
         self._workers: list[_Worker] = []
         self._has_workers = False
@@ -127,17 +132,28 @@ class WorkerPool(MainProcessModel):
         if node.bucket is not None:
             node.bucket.bucket.staged_elsewhere = self._staged
             publish_bucket_events(node.bucket, self._broadcast_bucket_event)
-        await self._await_workers([self._start_worker() for _ in range(self._size)])
+        node.metrics.workers(lambda: len(self.serving))
+        await self._await_workers([] if self._is_auto else [self._start_worker() for _ in range(self._size)])
 
     @returns_deferred
     async def serve(self) -> None:
         """See :class:`ProcessModel`."""
         if self._has_workers and self._port is not None:  # this worker serves as soon as it has started
             await self._await_workers([self._start_worker(self._port)])
-        if self._has_workers:
+        if self._has_workers and self._is_auto:
+            self._on_demand = OnDemand(
+                self._node, self._reactor, self._distribution, self._grow, self._retire, self._main_connections()
+            )
+            self._node.site.handoff = partial(HandoffConnection, self._on_demand.place)
+        elif self._has_workers:
             self._node.site.handoff = partial(HandoffConnection, self._distribution.hand_over)
         elif self._port is not None:
             self._port.serve_locally()
+
+    def _main_connections(self) -> int:
+        """Return the number of connections that the main process can serve without making any of them wait."""
+        count = self._node.budget.main_connections
+        return min(count, self._store_connections.main_share) if uses_database_server(self._config) else count
 
     async def _await_workers(self, workers: list[Deferred[None]]) -> None:
         try:
@@ -150,8 +166,8 @@ class WorkerPool(MainProcessModel):
 
     def _fall_back_to_single_process(self, error: BaseException | None) -> None:
         """Fall back to serving everything in this process, unless workers were configured explicitly."""
-        reason = str(error) if isinstance(error, OSError) else self._fork_server.failure_reason()
-        if self._config.server.workers != AUTO:
+        reason = self._failure_reason(error)
+        if not self._is_auto:
             raise StartupError(f"the worker processes can't start: {reason}") from error
         self._stopping = True
         self._fork_server.kill()
@@ -160,6 +176,54 @@ class WorkerPool(MainProcessModel):
             event="workers_unavailable",
             reason=reason,
         )
+
+    def _failure_reason(self, error: BaseException | None) -> str:
+        return str(error) if isinstance(error, OSError) else self._fork_server.failure_reason()
+
+    def _grow(self) -> Deferred[bool] | None:
+        """Start another worker, unless the pool is full. The result is whether it serves."""
+        if sum(worker.port is None for worker in self._workers) >= self._size:
+            return None
+        return self._start_on_demand()
+
+    @returns_deferred
+    async def _start_on_demand(self) -> bool:
+        try:
+            await self._start_worker()
+        except (MetadataUnavailable, OSError) as error:
+            reason = self._failure_reason(error)
+            if not self._stopping and not self._has_reported_failure:
+                self._has_reported_failure = True
+                _log.warn(
+                    "a worker process can't start, so the running processes serve everything: {reason}",
+                    event="workers_unavailable",
+                    reason=reason,
+                )
+            return False
+        self._has_reported_failure = False
+        return True
+
+    @returns_deferred
+    async def _retire(self, worker: _Worker) -> None:
+        """End a worker that has no connections, unless it still has work."""
+        self._dismiss(worker)
+        with suppress(MetadataUnavailable):  # it has died, which is handled as usual
+            if samples := await worker.channel.call("retire"):
+                self.update_samples(worker.channel, samples)
+                worker.has_retired = True
+                worker.channel.transport.loseConnection()  # type: ignore[union-attr]
+            else:
+                self._employ(worker)
+
+    def _employ(self, worker: _Worker) -> None:
+        self._distribution.add_worker(worker.connections)
+        if self._on_demand is not None:
+            self._on_demand.add_worker(worker)
+
+    def _dismiss(self, worker: _Worker) -> None:
+        self._distribution.withdraw_worker(worker.connections)
+        if self._on_demand is not None:
+            self._on_demand.remove_worker(worker)
 
     @returns_deferred
     async def _start_worker(self, port: DelegatedPort | None = None) -> None:
@@ -183,7 +247,9 @@ class WorkerPool(MainProcessModel):
             raise
         self.serving.append(worker.channel)
         if port is None:
-            self._distribution.add_worker(worker.connections)
+            self._employ(worker)
+        if port is None and self._is_auto:
+            _log.info("started a worker process (PID {pid})", event="worker_started", pid=worker.pid)
 
     @contextmanager
     def _command_link(self) -> Iterator[tuple[int, ...]]:
@@ -220,21 +286,28 @@ class WorkerPool(MainProcessModel):
         self._workers.remove(worker)
         self._store_connections.release(worker.store)
         self.reservations.release_slot(worker.slot)
+        self._dismiss(worker)
         self._distribution.remove_worker(worker.connections)
-        if not self._stopping:
-            self._reactor.callLater(_REPLACEMENT_DELAY_SECONDS, reap, worker.pid)
-            _log.error(
-                "a worker process exited (PID {pid}); starting a replacement",
-                event="worker_ended",
-                pid=worker.pid,
-            )
-            if self._node.disk is not None:
-                schedule_cleanup(self._node.disk.raw_backend, self._reactor, system_clock())
-            if self._has_workers:
-                delay_seconds = 0.0 if worker.pid else _REPLACEMENT_DELAY_SECONDS
-                self._reactor.callLater(delay_seconds, self._replace, worker.port)
-        elif not self._workers:
-            self._all_exited.fire()
+        if self._stopping:
+            if not self._workers:
+                self._all_exited.fire()
+            return
+        self._reactor.callLater(_REPLACEMENT_DELAY_SECONDS, reap, worker.pid)
+        if worker.has_retired:
+            _log.info("retired an idle worker process (PID {pid})", event="worker_retired", pid=worker.pid)
+            return
+        is_on_demand = self._is_auto and worker.port is None
+        _log.error(
+            "a worker process exited (PID {pid}); {remedy}",
+            event="worker_ended",
+            pid=worker.pid,
+            remedy="another starts when it is needed" if is_on_demand else "starting a replacement",
+        )
+        if self._node.disk is not None:
+            schedule_cleanup(self._node.disk.raw_backend, self._reactor, system_clock())
+        if self._has_workers and not is_on_demand:
+            delay_seconds = 0.0 if worker.pid else _REPLACEMENT_DELAY_SECONDS
+            self._reactor.callLater(delay_seconds, self._replace, worker.port)
 
     def _replace(self, port: DelegatedPort | None) -> None:
         if not self._stopping:
@@ -255,6 +328,8 @@ class WorkerPool(MainProcessModel):
         """See :class:`ProcessModel`."""
         self._stopping = True
         self._distribution.stop()
+        if self._on_demand is not None:
+            self._on_demand.stop()
         if self._workers:
             for worker in self._workers:
                 worker.channel.notify("stop", str(grace_seconds).encode())

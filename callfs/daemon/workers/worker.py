@@ -178,6 +178,7 @@ class Worker:
         self._node: Node | None = None
         self._observer: LogObserver
         self._audit: AuditLog | None = None
+        self._is_retiring = False
         handlers: dict[str, Callable[[bytes], Any]] = {
             "begin": self._start,
             "reload": self._reload,
@@ -185,6 +186,8 @@ class Worker:
             "samples": lambda _: self._samples(),
             "staged": self._staged,
             "bucket": self._apply_bucket_event,
+            "reconnect": self._ask_to_reconnect,
+            "retire": self._retire,
             "stop": self._stop,
             "body": lambda number: self._requests.body(number),
             WRITE: lambda order: self._requests.write(order),
@@ -304,8 +307,27 @@ class Worker:
             staged += () if bucket is None else bucket.bucket.staged
         return msgspec.msgpack.encode(staged)
 
+    def _ask_to_reconnect(self, _body: bytes) -> None:
+        if self._node is not None:
+            self._node.site.ask_to_reconnect()
+
+    @returns_deferred
+    async def _retire(self, _body: bytes) -> bytes:
+        """
+        Shut down, and return the final samples. The main process then closes the channel, which ends this process.
+
+        :return: nothing if work has outlived its connection, such as a background copy. The worker then stays.
+        """
+        if self._node is None or not self._node.filesystem.context.background.is_idle:
+            return b""
+        self._is_retiring = True
+        await Shutdown(self._node, self._reactor, self._config.server.shutdown_timeout).run()
+        return self._samples()
+
     @returns_deferred
     async def _stop(self, grace_seconds: bytes) -> None:
+        if self._is_retiring:
+            return
         if self._node is not None and self._node.site.ready:
             await Shutdown(self._node, self._reactor, float(grace_seconds)).run()
         os._exit(0)

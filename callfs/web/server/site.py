@@ -95,6 +95,7 @@ class CallFSSite(Factory):
     :param short_path: answers the reads of small files that need no wait.
     :ivar handoff: if set, passes the connections that this site accepts and counts to another process.
     :ivar connection_ended: called with each connection that closes.
+    :ivar http_listeners: the ``tls`` of each listener that serves HTTP, by the listener's number.
     """
 
     noisy = False
@@ -139,6 +140,7 @@ class CallFSSite(Factory):
         self._stopped: Deferred[None] | None = None
         self._deadline: IDelayedCall | None = None
         self.handoff: Handoff | None = None
+        self.http_listeners = {0: tls}
         self.connection_ended: Callable[[Any], object] = _ignore_close
 
     def add_listener(self, front_end: FrontEnd | None, tls: IOpenSSLServerConnectionCreator | None) -> Factory:
@@ -153,6 +155,7 @@ class CallFSSite(Factory):
         front_ends = self._context.front_ends if front_end is None else FrontEnds((), front_end)
         context = replace(self._context, front_ends=front_ends)
         self._listeners.append(_Listener(context, tls))
+        self.http_listeners[len(self._builders)] = tls
         self.settings = self._context.settings
         return self.add_protocol(partial(_build_local_connection, self._listeners[-1]))
 
@@ -184,6 +187,17 @@ class CallFSSite(Factory):
             listener.context.ready = ready
         if ready:
             self._context.starting.fire()
+
+    @property
+    def connection_count(self) -> int:
+        """The number of open connections, including those that another process serves."""
+        return len(self._open)
+
+    def ask_to_reconnect(self) -> None:
+        """Ask the clients of this process's HTTP/1 connections to reconnect after their next response."""
+        for connection in self._open:
+            if (channel := http1_channel(connection)) is not None:
+                channel.ask_to_reconnect()
 
     def buildProtocol(self, addr: IAddress | None, listener: int = 0) -> IProtocol | None:  # type: ignore[override]
         """Build the protocol that serves or refuses a new connection to a listener. The main one has number 0."""
@@ -293,6 +307,12 @@ class CallFSSite(Factory):
             self._deadline = None
         if stopped is not None:
             stopped.callback(None)
+
+
+def http1_channel(connection: object) -> Channel | None:
+    """Return the protocol of a site's connection, if that is known to be HTTP/1."""
+    protocol = connection.application_protocol if isinstance(connection, TLSNegotiator) else connection
+    return protocol if isinstance(protocol, Channel) else None
 
 
 def _build_local_connection(listener: _Listener, refuse: bool, on_closed: Callable[[Any], object]) -> Any:

@@ -90,6 +90,7 @@ class Channel(ResponseWriter):
         self._reading = True
         self._read_closed = False
         self._body_paused = False
+        self._should_reconnect = False
         self._head: HTTP1Head | None = None
         self._decoder: BodyDecoder | None = None
         self._exchange: Exchange | None = None
@@ -158,6 +159,10 @@ class Channel(ResponseWriter):
         """Close the connection for shutdown: now if it is idle, otherwise after the current exchange."""
         if self.is_idle:
             self._close()
+
+    def ask_to_reconnect(self) -> None:
+        """Make the next response the last one, unless the client has already pipelined another request."""
+        self._should_reconnect = True
 
     # Input.
 
@@ -345,7 +350,7 @@ class Channel(ResponseWriter):
 
     def must_close(self) -> bool:
         """Return whether the connection must close after the response that is about to start."""
-        if self._head is None or self._exchange is None:
+        if self._head is None or self._exchange is None or (self._should_reconnect and not self._input):
             return True
         return not self._head.keep_alive or self._context.closing or not self._exchange.body.complete
 

@@ -96,6 +96,11 @@ class TLSNegotiator(TwistedProtocol):
         self._protocol: ApplicationProtocol | None = None
         self._timer = IdleTimer(clock, self.abort)
 
+    @property
+    def application_protocol(self) -> ApplicationProtocol | None:
+        """The protocol that serves the connection, or ``None`` before the end of the handshake."""
+        return self._protocol
+
     def connectionMade(self) -> None:
         self._timer.start(HANDSHAKE_TIMEOUT_SECONDS)
 
