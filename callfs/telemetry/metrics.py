@@ -303,9 +303,9 @@ class Metrics(MetricRegistry):
         if sent_bytes:
             self._sent_bytes.inc(sent_bytes)
 
-    def connections(self, count: int) -> None:
-        """Set the number of open client connections."""
-        self._connections.set(count)
+    def connections(self, change: int) -> None:
+        """Change the number of open client connections, which several sites share."""
+        self._connections.inc(change)
 
     def workers(self, count: Callable[[], int]) -> None:
         """Set the function that returns the number of running workers."""

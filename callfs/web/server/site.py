@@ -218,7 +218,7 @@ class CallFSSite(Factory):
     def _register(self, connection: SiteConnection, client: str) -> None:
         self._open[connection] = client
         self._by_client[client] += 1
-        self._context.metrics.connections(len(self._open))
+        self._context.metrics.connections(1)
 
     def build_http3_protocol(
         self, certificate: Callable[[], Any], admission: Admission | None = None
@@ -271,7 +271,7 @@ class CallFSSite(Factory):
             self._by_client[client] -= 1
             if not self._by_client[client]:
                 del self._by_client[client]
-        self._context.metrics.connections(len(self._open))
+            self._context.metrics.connections(-1)
         self.connection_ended(connection)
         if not self._open:
             self._all_ended()
