@@ -91,6 +91,11 @@ class TransferMemory:
         return self.queue.used
 
     @property
+    def streams(self) -> int:
+        """The number of large bodies that are being received or sent."""
+        return self._streams
+
+    @property
     def is_short(self) -> bool:
         """Whether so much is in use that slow transfers should return their spare memory."""
         return self.used_bytes > self.limit_bytes // 4

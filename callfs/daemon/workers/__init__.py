@@ -4,10 +4,12 @@ Worker processes that serve a node's clients (``server.workers``).
 - ``pool``: starts, replaces and stops the workers; runs in the main process
 - ``on_demand``: decides with ``server.workers: auto`` which connections need a worker, and when one leaves
 - ``load``: the rules for those decisions
+- ``client_hello``: tells whether a new connection will use HTTP/2
 - ``distribution``: balances connections across the workers
 - ``main_process``: the main process's handlers for calls from workers
 - ``fork_server``: the process from which workers are forked
 - ``worker``: the worker process
+- ``key_files``: gives a worker the certificates and host keys that the main process has loaded
 - ``channel``: the RPC channel between the main process and a worker
 - ``command_link``: carries a worker's commands to the SQLite writer thread
 - ``stores``: shares the metadata store and the locks among the processes

@@ -63,6 +63,7 @@ class Load:
     The verdict on a series of samples.
 
     :ivar is_high: whether connections belong in the workers.
+    :ivar has_had_transfers: whether the present high load has included large transfers.
     :ivar next_sample_seconds: the time after which the next sample is due.
     """
 
@@ -70,7 +71,7 @@ class Load:
         self.is_high = False
         self.next_sample_seconds = SAMPLE_SECONDS
         self._busy_seconds = self._calm_seconds = 0.0
-        self._has_had_transfers = False
+        self.has_had_transfers = False
 
     def add(self, sample: Sample) -> None:
         """Update the verdict."""
@@ -80,14 +81,14 @@ class Load:
             self._busy_seconds += sample.seconds
             if self.is_high or self._busy_seconds >= _SUSTAINED_SECONDS:
                 self.is_high, self._calm_seconds = True, 0.0
-                self._has_had_transfers |= sample.has_transfers
+                self.has_had_transfers |= sample.has_transfers
             return
         # A gap does not start the count again, because one slow flush of the disk can fill a sample.
         self._busy_seconds = max(0.0, self._busy_seconds - sample.seconds)
         self._calm_seconds += sample.seconds
-        limit_seconds = _CALM_AFTER_TRANSFERS_SECONDS if self._has_had_transfers else _CALM_SECONDS
+        limit_seconds = _CALM_AFTER_TRANSFERS_SECONDS if self.has_had_transfers else _CALM_SECONDS
         if self.is_high and self._calm_seconds >= limit_seconds:
-            self.is_high = self._has_had_transfers = False
+            self.is_high = self.has_had_transfers = False
             self._busy_seconds = 0.0
 
 

@@ -8,8 +8,8 @@ Protocol   Place
 =========  =========================================================================================================
 HTTP/1     The main process, up to a limit and while the load is low. If the load rises, the next response has
            ``Connection: close``, and the client's new connection goes to a worker.
-HTTP/2     The same, but the main process keeps only one, and never asks it to move: h2load and httpx fail their
-           requests after a GOAWAY. A TLS connection counts as HTTP/2 until its handshake has chosen HTTP/1.
+HTTP/2     The same, but the main process keeps only two, and never asks them to move: h2load and httpx fail their
+           requests after a GOAWAY.
 SFTP       A worker, because a session cannot move and may become busy at any time.
 =========  =========================================================================================================
 
@@ -24,7 +24,8 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, Protocol
+from functools import partial
+from typing import Any, NamedTuple, Protocol
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
@@ -34,17 +35,20 @@ from callfs.daemon.process_model import ServedNode
 from callfs.daemon.tls.server_tls import ServerTLS
 from callfs.daemon.workers import load
 from callfs.daemon.workers.channel import Channel
+from callfs.daemon.workers.client_hello import HelloReader
 from callfs.daemon.workers.connections import HandoffConnection
 from callfs.daemon.workers.distribution import ConnectionBalancer, WorkerConnections
 from callfs.metadata.sqlite.store import SqliteStore
 
-_HOLD_SECONDS = 2.0
+_HOLD_SECONDS = 3.0
 """How long a connection waits for a worker to start."""
 RETRY_SECONDS = 30
 """How long no worker is started after one has failed to start."""
 _CHECKS_PER_REST = 10
+_MAX_LOCAL_HTTP2 = 2
+"""A browser may open two connections before it knows that one is enough. Neither should wait for a worker."""
 _MAX_CONNECTION_SHARE = 32
-"""The main process keeps at most ``limits.max_connections`` divided by this, as its WebSockets count in addition."""
+"""The main process keeps ``limits.max_connections`` divided by this, as its WebSockets add to the workers'."""
 
 
 class RunningWorker(Protocol):
@@ -53,6 +57,14 @@ class RunningWorker(Protocol):
     pid: int
     channel: Channel
     connections: WorkerConnections
+
+
+class _Arrival(NamedTuple):
+    """A connection from which no process has read yet."""
+
+    connection: HandoffConnection
+    transport: Any
+    is_http2: bool
 
 
 @dataclass
@@ -93,10 +105,9 @@ class OnDemand:
         self._starting = 0
         self._retry_at = 0.0
         self._is_stopped = False
-        self._local: set[HandoffConnection] = set()
-        self._maybe_http2: HandoffConnection | None = None
-        """The latest local connection that could choose HTTP/2."""
-        self._held: list[tuple[HandoffConnection, Any]] = []
+        self._local: dict[HandoffConnection, bool] = {}
+        """The connections that the main process serves, and whether each may use HTTP/2."""
+        self._held: list[_Arrival] = []
         self._hold_timer: IDelayedCall | None = None
         self._load = load.Load()
         self._sample_timer: IDelayedCall | None = None
@@ -104,7 +115,7 @@ class OnDemand:
         self._totals: Sequence[float] = ()
         self._rest_checks = LoopingCall(self._check_rests)
         self._rest_checks.clock = reactor
-        node.site.connection_ended = self._local.discard
+        node.site.connection_ended = lambda connection: self._local.pop(connection, None)
 
     def stop(self) -> None:
         """Start and retire no more workers, and release the connections that are held."""
@@ -119,39 +130,52 @@ class OnDemand:
     # Placing connections
 
     def place(self, connection: HandoffConnection, transport: Any) -> bool:
-        """Pass a new connection to a worker, now or soon. Return false if the main process serves it."""
-        self._sample_soon()
-        if not self._belongs_here(connection):
-            if not self._balancer.has_empty_worker:
-                self._start_workers(len(self._held) + 1)
-                if self._starting and self._may_start():
-                    self._hold(connection, transport)
-                    return True
-            if self._balancer.hand_over(connection, transport):
-                return True
-        self._keep(connection)
-        return False
-
-    def _belongs_here(self, connection: HandoffConnection) -> bool:
-        site = self._node.site
-        if connection.listener not in site.http_listeners or self._load.is_high or self._is_short_of_memory():
-            return False
-        if len(self._local) >= min(self._max_local, site.settings.max_connections // _MAX_CONNECTION_SHARE):
-            return False
-        other = self._maybe_http2
-        return not self._offers_http2(connection) or other not in self._local or other.is_http1
-
-    def _offers_http2(self, connection: HandoffConnection) -> bool:
-        return isinstance(self._node.site.http_listeners.get(connection.listener), ServerTLS)
-
-    def _keep(self, connection: HandoffConnection) -> None:
-        self._local.add(connection)
-        if self._offers_http2(connection):
-            self._maybe_http2 = connection
-
-    def _hold(self, connection: HandoffConnection, transport: Any) -> None:
+        """Take charge of a new connection. This is the ``hand_over`` of a :class:`HandoffConnection`."""
         transport.stopReading()
-        self._held.append((connection, transport))
+        if isinstance(self._node.site.http_listeners.get(connection.listener), ServerTLS):
+            HelloReader(transport.getHandle(), self._reactor, partial(self._place, connection, transport))
+        else:
+            self._place(connection, transport, is_http2=False)
+        return True
+
+    def _place(self, connection: HandoffConnection, transport: Any, is_http2: bool) -> None:
+        self._sample_soon()
+        arrival = _Arrival(connection, transport, is_http2)
+        has_room = self._has_room(arrival)
+        if has_room and not self._load.is_high:
+            self._serve_here(arrival)
+            return
+        if not self._balancer.has_empty_worker:
+            self._start_workers(len(self._held) + 1)
+        if self._balancer.has_empty_worker or not self._starting or not self._may_start():
+            self._pass_on(arrival)
+        elif has_room and not is_http2 and not self._load.has_had_transfers:
+            self._serve_here(arrival)  # it moves when the workers are ready
+        else:
+            self._hold(arrival)
+
+    def _has_room(self, arrival: _Arrival) -> bool:
+        """Return whether the main process can serve a connection as well as a worker would, apart from CPU time."""
+        site = self._node.site
+        if arrival.connection.listener not in site.http_listeners or self._is_short_of_memory():
+            return False
+        if arrival.is_http2 and sum(self._local.values()) >= _MAX_LOCAL_HTTP2:
+            return False
+        return len(self._local) < min(self._max_local, site.settings.max_connections // _MAX_CONNECTION_SHARE)
+
+    def _pass_on(self, arrival: _Arrival) -> None:
+        if self._is_stopped or not self._balancer.hand_over(arrival.connection, arrival.transport):
+            self._serve_here(arrival)
+
+    def _serve_here(self, arrival: _Arrival) -> None:
+        self._local[arrival.connection] = arrival.is_http2
+        arrival.transport.startReading()
+        arrival.connection.serve_here(arrival.transport)
+        if self._is_stopped:
+            arrival.connection.close_gracefully()  # the site may already have closed the others
+
+    def _hold(self, arrival: _Arrival) -> None:
+        self._held.append(arrival)
         if self._hold_timer is None:
             self._hold_timer = self._reactor.callLater(_HOLD_SECONDS, self._give_up_holding)
 
@@ -165,11 +189,8 @@ class OnDemand:
         if timer is not None and timer.active():
             timer.cancel()
         held, self._held = self._held, []
-        for connection, transport in held:
-            if self._is_stopped or not self._balancer.hand_over(connection, transport):
-                self._keep(connection)
-                transport.startReading()
-                connection.serve_here(transport)
+        for arrival in held:
+            self._pass_on(arrival)
 
     # Starting and retiring workers
 
@@ -231,8 +252,8 @@ class OnDemand:
         self._sample_timer = None
         sample = self._take_sample()
         self._load.add(sample)
-        # A single connection is no faster in a worker.
-        if self._load.is_high and len(self._local) > 1:
+        # A node's only connection is no faster in a worker.
+        if self._load.is_high and self._node.site.connection_count > 1:
             self._move_local_connections()
         if self._local or self._load.is_high or self._has_new_connection:
             self._sample_timer = self._reactor.callLater(self._load.next_sample_seconds, self._check_load)
@@ -260,7 +281,7 @@ class OnDemand:
             cpu_seconds=cpu_seconds,
             commits=int(commits),
             has_clients=self._has_new_connection or node.site.connection_count > 0,
-            has_transfers=node.memory.used_bytes > 0,
+            has_transfers=node.memory.streams > 0,
             is_congested=self._is_short_of_memory() or node.pools.disk.q.qsize() > 0,
         )
 

@@ -25,6 +25,7 @@ from callfs.daemon.workers.connections import HandoffConnection
 from callfs.daemon.workers.datagrams import DelegatedPort
 from callfs.daemon.workers.distribution import ConnectionBalancer, WorkerConnections
 from callfs.daemon.workers.fork_server import ForkServer, extra_modules, reap
+from callfs.daemon.workers.key_files import KeyFiles
 from callfs.daemon.workers.main_process import MainProcessModel
 from callfs.daemon.workers.on_demand import OnDemand
 from callfs.daemon.workers.stores import ConnectionBudget, StoreShare, uses_database_server, with_connections
@@ -96,6 +97,7 @@ class WorkerPool(MainProcessModel):
         self._is_auto = config.server.workers == AUTO
         self._distribution = ConnectionBalancer(reactor, self._is_auto)
         self._on_demand: OnDemand | None = None
+        self._key_files = KeyFiles(config) if self._is_auto else None
         self._has_reported_failure = False
         self._port: DelegatedPort | None = None
         self._workers: list[_Worker] = []
@@ -238,7 +240,8 @@ class WorkerPool(MainProcessModel):
         self._workers.append(worker)
         connect(self._reactor, channel, worker.channel)
         bucket_events = initial_bucket_events(self._node.bucket)
-        startup_args = pack(self._size, self._config, bucket_events, worker.store, worker.slot)
+        key_files = {} if self._key_files is None else self._key_files.content
+        startup_args = pack(self._size, self._config, key_files, bucket_events, worker.store, worker.slot)
         try:
             worker.pid = int(await worker.channel.call("begin", startup_args))
         except MetadataUnavailable:
@@ -273,6 +276,8 @@ class WorkerPool(MainProcessModel):
     def reload(self, config: Config) -> Deferred[None]:
         """See :class:`ProcessModel`."""
         self._config = config
+        if self._key_files is not None:
+            self._key_files.reload(config)
         replies = [worker.channel.call("reload", pack(config)) for worker in self._workers]
         # If a worker exits in the meantime, its replacement starts with the new configuration.
         return DeferredList(replies, consumeErrors=True).addCallback(lambda _: None)

@@ -33,6 +33,7 @@ from callfs.daemon.workers.channel import Channel, connect, unpack
 from callfs.daemon.workers.command_link import CommandSender
 from callfs.daemon.workers.connections import ConnectionReceiver
 from callfs.daemon.workers.datagrams import serve_port
+from callfs.daemon.workers.key_files import with_key_files
 from callfs.daemon.workers.presence import WAITED
 from callfs.daemon.workers.rate_limits import SharedRateLimiter
 from callfs.daemon.workers.requests import RequestForwarder
@@ -200,7 +201,7 @@ class Worker:
 
     @returns_deferred
     async def _start(self, startup_args: bytes) -> bytes:
-        workers, config, bucket_events, store, slot = unpack(startup_args)
+        workers, config, key_files, bucket_events, store, slot = unpack(startup_args)
         limits, reservations, suspected, clock, *link = self._shared
         CLOCK.share(clock)
         os.close(clock)
@@ -216,9 +217,11 @@ class Worker:
             process_model.commands = CommandSender(
                 socket.socket(fileno=link[0]), self._reactor, lambda: os._exit(1)
             )
-        node = build(
-            config, self._reactor, _readiness_unavailable, no_failpoint, self._exit_with_error, process_model
-        )
+        with with_key_files(config, key_files) as loaded:
+            node = build(
+                loaded, self._reactor, _readiness_unavailable, no_failpoint, self._exit_with_error, process_model
+            )
+            node.peer_clients.configure_tls(loaded)
         if node.disk is not None:
             node.disk.raw_backend.space.share(ReservationTable(reservations, slot))
         os.close(reservations)
@@ -226,7 +229,6 @@ class Worker:
         node.metrics.lost_log_events(self._observer.lost_events)
         if config.log.audit_path is not None:
             self._audit = AuditLog(config.log.audit_path, self._observer.mask_known_secrets)
-        node.peer_clients.configure_tls(config)
         node.certificates.load_acme(is_worker=True, on_retry=lambda: apply_site_settings(node, self._config))
         apply_site_settings(node, config)
         self._requests.writer = BodyWriter(ThreadRunner(self._reactor, node.pools.disk))
