@@ -1,62 +1,250 @@
-"""The processes of a node that is told nothing of them: as many workers as there are cores."""
+"""With ``server.workers: auto``, workers start when they are needed, and leave after a rest."""
 
-from __future__ import annotations
-
+import contextlib
 import os
 import signal
+import sqlite3
 import sys
-from functools import partial
+from itertools import count
 from pathlib import Path
 
-from callfs.runtime.cores import usable_cores
-from tests.acceptance.conftest import StartDaemon
-from tests.acceptance.test_workers import imports_once, workers
-from tests.support.daemon import Daemon
-from tests.support.procfs import children
-from tests.support.waiting import eventually
+import pytest
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import ed25519
 
-DEFAULT = {"server": {"workers": "auto"}}
-SERVER = "import os, sys, ctypes; {before}; from callfs.cli import main; main(['server', *sys.argv[1:]])"
+from callfs.cli.tls import self_signed_pair
+from tests.acceptance.test_workers import counted, workers
+from tests.support.alongside import Alongside
+from tests.support.daemon import merged
+from tests.support.full_node import gauge, wait_for_gauge
+from tests.support.procfs import children, open_files
+from tests.support.sftp import connect, sftp_address, sftp_settings, start_transport
+from tests.support.stalled_uploads import CONTENT, sent
+from tests.support.waiting import eventually, stays
+
+WORKERS = "callfs_workers"
+SERVER = """
+import ctypes, os, sys
+from callfs.daemon import process
+from callfs.daemon.workers import load, on_demand
+process.usable_cores = lambda: 2
+{}
+from callfs.cli import main
+main(['server', *sys.argv[1:]])
+"""
 ADOPTS = "ctypes.CDLL(None).prctl(36, 1)"
 """Processes whose parent has ended become its children, as those of process 1 do."""
 NO_PROCESSES = "sys.executable = '/nowhere'; os.fork = lambda: os.open(sys.executable, 0)"
+SHORT_REST = "load.REST_SECONDS = 0.5"
+NEVER_BUSY = "load._SUSTAINED_SECONDS = 1000"
+SOON_BUSY = "load._BUSY_CORES = load._BUSY_COMMITTING_CORES = 0.1"
+"""The other tests leave a daemon only a part of a core."""
+PATIENT = "on_demand._HOLD_SECONDS = 60"
+NO_ROOM = {"limits": {"max_connections": 31}}
+"""The main process keeps no connection of so few."""
 
 
-def test_one_for_each_core(start_daemon: StartDaemon) -> None:
-    """They are replaced with the process that they are forked from, and leave nothing to process 1."""
-    program = SERVER.format(before=ADOPTS)
-    daemon = start_daemon(DEFAULT, launcher=(sys.executable, "-c", program))
-    wanted = min(usable_cores(), 8) if usable_cores() > 1 else 0
-    killed = set(workers(daemon))
-    assert len(killed) == wanted
-    assert imports_once(daemon)
-    for fork_server in children(daemon.pid):
-        os.kill(fork_server, signal.SIGKILL)
-    eventually(partial(has_only_others, daemon, wanted, killed), what="new workers alone")
-    daemon.client().stored("/f", b"content")
-    assert daemon.terminate() == 0
+@pytest.fixture
+def start(start_daemon):
+    """Return a function that starts a node on two cores, after running some statements in its process."""
+
+    def start(*statements, settings=None, **options):
+        launcher = sys.executable, "-c", SERVER.format("\n".join((PATIENT, *statements)))
+        default = {"server": {"workers": "auto", "enable_quic": False}, "limits": {"memory": "768MiB"}}
+        return start_daemon(merged(default, settings or {}), launcher=launcher, **options)
+
+    return start
 
 
-def has_only_others(daemon: Daemon, wanted: int, killed: set[int]) -> bool:
-    """Whether all workers are there, and not even the exit status is left of these."""
-    found = set(workers(daemon))
-    return len(found) == wanted and not any(Path(f"/proc/{worker}").exists() for worker in killed)
+def events(node, name):
+    return [event for event in node.events() if event.get("event") == name]
 
 
-def test_where_no_process_can_start(start_daemon: StartDaemon) -> None:
+def wait_for_connections(node, count):
+    wait_for_gauge(node, "callfs_http_connections", count + 1)  # the scrape has one too
+
+
+def connected(node, **options):
+    """Return a client whose connection a process has taken."""
+    client = node.client(**options)
+    assert client.request("GET", "/health").status == 200
+    return client
+
+
+def test_a_load_comes_and_goes(start):
+    """No request is lost or counted twice, and a client that keeps polling does not keep its worker."""
+    node = start(SOON_BUSY, SHORT_REST, secure=True)
+    clients, missing = [connected(node) for _ in range(4)], count()
+    assert workers(node) == []
+
+    def work(client, path):
+        def write_and_read(ending):
+            while not ending.is_set():
+                content = os.urandom(8)
+                assert client.put(path, content).status in (200, 201)
+                assert client.content(path) == content
+                assert client.get("/nothing").status == 404
+                next(missing)
+
+        return write_and_read
+
+    with Alongside(work(client, f"/{number}") for number, client in enumerate(clients)):
+        wait_for_gauge(node, WORKERS, 2)
+        eventually(lambda: all(map(has_client, [node] * 2, workers(node))), what="clients in both workers")
+    for client in clients[1:]:
+        client.close()
+    eventually(lambda: clients[0].exists("/0") and not workers(node), what="no workers", is_costly=True)
+    assert counted(node) == next(missing)
+    assert gauge(node, WORKERS) == 0
+    assert len(events(node, "worker_retired")) == len(events(node, "worker_started"))
+    assert node.terminate() == 0
+    assert [event for event in node.events() if event["level"] in ("error", "critical")] == []
+
+
+def has_client(node, pid):
+    """Return whether a process has a connection to the node's port."""
+    rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
+    sockets = {f"socket:[{row[9]}]" for row in rows if row[1].endswith(f":{node.port:04X}") and row[3] == "01"}
+    return not sockets.isdisjoint(open_files(pid))
+
+
+def test_one_busy_connection_stays(start):
+    node = start(SOON_BUSY)
+    client = connected(node)
+    wait_for_connections(node, 1)
+    assert stays(lambda: not any(client.get("/nothing").closes for _ in range(100)))
+    assert workers(node) == []
+
+
+def test_a_burst_of_transfers_gets_the_memory_of_all_processes(start):
+    """One process admits 132 of them."""
+    node = start(NEVER_BUSY)
+    client = node.client()
+    with contextlib.ExitStack() as stack:
+        wires = [stack.enter_context(client.connect()) for _ in range(200)]
+        for number, wire in enumerate(wires):
+            headers = {**client.authorization(), "Content-Length": str(len(CONTENT)), "Expect": "100-continue"}
+            wire.send_request("PUT", f"/v1/files/{number}", headers)
+        assert {wire.read_head().status for wire in wires} == {100}
+        assert gauge(node, "callfs_waiting_transfers") == 0
+
+
+def test_http2_connections_are_spread_from_the_start(start):
+    """They never move. The worker for HTTP/3 always runs."""
+    node = start(NEVER_BUSY, SHORT_REST, settings={"server": {"enable_quic": True}}, secure=True)
+    with contextlib.ExitStack() as stack:
+        for version in (1, 1, 1, 2, 2):
+            stack.enter_context(contextlib.closing(connected(node, version=version)))
+        assert events(node, "worker_started") == []
+        assert gauge(node, WORKERS) == 1
+        stack.enter_context(contextlib.closing(connected(node, version=2)))
+        assert gauge(node, WORKERS) == 2
+    wait_for_gauge(node, WORKERS, 1)
+    connected(node, version=3).close()
+
+
+def test_a_trickle_of_connections_keeps_only_one_worker(start):
+    node = start(NEVER_BUSY, SHORT_REST, settings=NO_ROOM)
+    with node.client().connect(), node.client().connect():
+        wait_for_gauge(node, WORKERS, 2)
+    eventually(lambda: connected(node).close() or gauge(node, WORKERS) == 1, what="a single worker")
+
+
+def test_a_worker_stays_for_a_transfer_and_for_work_that_outlives_its_client(start):
+    settings = {**NO_ROOM, "server": {"shutdown_timeout": "100ms", "metadata_op_timeout": "60s"}}
+    node = start(NEVER_BUSY, "load.REST_SECONDS = 0.2", settings=settings)
+    with (
+        contextlib.closing(sqlite3.connect(node.database)) as database,
+        sent(node.client(), "PUT", "/v1/files/f", CONTENT[:-1], length=len(CONTENT)) as upload,
+    ):
+        wait_for_gauge(node, "callfs_open_uploads", 1)
+        wait_for_gauge(node, WORKERS, 1)
+        assert stays(lambda: gauge(node, WORKERS) == 1)
+        database.execute("BEGIN IMMEDIATE")
+        upload.send(CONTENT[-1:])
+        eventually(node.blobs, what="the blob")
+        upload.reset()
+        wait_for_connections(node, 0)
+        assert stays(lambda: workers(node), for_seconds=2)
+    wait_for_gauge(node, WORKERS, 0)
+    assert node.client().content("/f") == CONTENT
+
+
+def test_a_late_worker_has_the_keys_of_the_main_process(start, tmp_path):
+    """It gets the reloaded certificate, not the files of the moment. An SFTP session starts it."""
+    host_key = tmp_path / "host_key"
+    form = serialization.Encoding.PEM, serialization.PrivateFormat.OpenSSH, serialization.NoEncryption()
+    key = ed25519.Ed25519PrivateKey.generate()
+    host_key.write_bytes(key.private_bytes(*form))
+    settings = merged(sftp_settings(), {"sftp": {"host_key_files": [str(host_key)]}})
+    node = start(NEVER_BUSY, settings=settings, secure=True)
+    certificate, private_key = self_signed_pair([node.host], 30)
+    node.cert_path.write_text(certificate)
+    node.key_path.write_text(private_key)
+    node.signal(signal.SIGHUP)
+    eventually(lambda: events(node, "reloaded"), what="the reload")
+    node.key_path.write_text("half written")
+    node.write_config({"limits": {"download_burst": 77}})
+    node.signal(signal.SIGHUP)
+    eventually(lambda: len(events(node, "reloaded")) == 2, what="the reload that keeps the certificate")
+    host_key.unlink()
+    assert workers(node) == []
+
+    with start_transport(sftp_address(node)) as transport:
+        assert transport.get_remote_server_key().asbytes().endswith(key.public_key().public_bytes_raw())
+    wait_for_connections(node, 0)
+    clients = [connected(node, version=2) for _ in range(3)]
+    assert [has_client(node, worker) for worker in workers(node)] == [True]
+    for client in clients:
+        client.close()
+
+
+def test_killed_workers_and_their_fork_server(start):
+    """A connection that they never took is served, and they leave nothing to process 1."""
+    node = start(ADOPTS, settings=NO_ROOM)
+    connected(node).close()
+    wait_for_connections(node, 0)
+    killed = workers(node)
+    for worker in killed:
+        os.kill(worker, signal.SIGSTOP)
+    with sent(node.client(), "PUT", "/v1/files/f", b"content") as wire:
+        wait_for_connections(node, 1)
+        for fork_server in children(node.pid):
+            os.kill(fork_server, signal.SIGKILL)
+        assert wire.read_answer().status == 201
+    eventually(lambda: not any(Path(f"/proc/{worker}").exists() for worker in killed), what="reaped workers")
+    assert len(events(node, "worker_ended")) == len(killed)
+    assert workers(node)
+    assert node.terminate() == 0
+
+
+def test_a_worker_that_hangs_at_its_start(start):
+    """The main process serves the connection that has waited for it, and can stop."""
+    node = start(NEVER_BUSY, "on_demand._HOLD_SECONDS = 0.2", settings=sftp_settings())
+    (fork_server,) = children(node.pid)
+    os.kill(fork_server, signal.SIGSTOP)
+    with connect(node) as sftp:
+        assert sftp.listdir("/") == []
+    assert workers(node) == []
+    os.kill(fork_server, signal.SIGCONT)
+    assert node.terminate() == 0
+    assert events(node, "worker_ended") == events(node, "workers_unavailable") == []
+
+
+@pytest.mark.parametrize("has_http3", [False, True])
+def test_where_no_process_can_start(start, has_http3):
     """By itself a node then serves everything in one process, and says why; with a number it doesn't start."""
-    program = SERVER.format(before=NO_PROCESSES)
-    daemon = start_daemon(DEFAULT, launcher=(sys.executable, "-c", program), secure=True)
-    for version in (1, 3):
-        client = daemon.client(version=version)
+    node = start(NO_PROCESSES, settings={**NO_ROOM, "server": {"enable_quic": has_http3}}, secure=True)
+    for version in (1, 2, 3) if has_http3 else (1, 2):
+        client = node.client(version=version)
         client.stored(f"/f{version}", b"content")
         client.close()
-    assert children(daemon.pid) == []
-    reasons = [event["reason"] for event in daemon.events() if event.get("event") == "workers_unavailable"]
-    assert len(reasons) == (usable_cores() > 1)
-    assert all("/nowhere" in reason for reason in reasons)
-    assert daemon.terminate() == 0
-    daemon.write_config({"server": {"workers": 2}})
-    status, said = daemon.refuses_to_start()
-    assert status == 1
-    assert "the worker processes can't start: [Errno 2] No such file or directory: '/nowhere'" in said
+    assert children(node.pid) == []
+    (event,) = events(node, "workers_unavailable")
+    assert "/nowhere" in event["reason"]
+    assert node.terminate() == 0
+    if has_http3:
+        node.write_config({"server": {"workers": 2}})
+        status, said = node.refuses_to_start()
+        assert status == 1
+        assert "the worker processes can't start: [Errno 2] No such file or directory: '/nowhere'" in said

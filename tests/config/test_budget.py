@@ -27,6 +27,11 @@ def test_the_shares_fit(total):
     assert transfers + budget.decoders * budget.decoder_bytes + budget.password_hashes * 64 * MIB < total
 
 
+@pytest.mark.parametrize(("total", "connections"), [(768 * MIB, 12), (GIB, 16), (16 * GIB, 64)])
+def test_the_main_process_keeps_only_connections_whose_transfers_would_fit(total, connections):
+    assert divide(Config(), 8, total).main_connections == connections
+
+
 def test_explicit_settings_win():
     config = Config(limits=LimitsConfig(memory=4 * GIB))
     assert divide(config, 8, 512 * MIB) == divide(config, 8, 64 * GIB)
