@@ -60,7 +60,7 @@ server:
   #page: true   # serve the web UI at /
   #upload_expiry: 7d   # lifetime of resumable uploads
   #basic_over_http: false   # allow remote WebDAV clients to send their keys without TLS
-  # Number of processes that serve clients; auto means one per core, up to 8, as far as limits.memory allows
+  # Number of processes that serve clients; auto starts them when needed: one per core, up to 8, within limits.memory
   #workers: auto
   #trial: false   # set by "callfs setup --restore --trial"
 
