@@ -243,8 +243,8 @@ class OnDemand:
             self._take_sample()  # starts the interval
             self._sample_timer = self._reactor.callLater(load.SAMPLE_SECONDS, self._check_load)
         elif self._sample_timer is not None and self._load.next_sample_seconds > load.SAMPLE_SECONDS:
+            self._load.add(self._take_sample())  # the quiet time may have ended a load, and would dilute the next
             self._load.next_sample_seconds = load.SAMPLE_SECONDS
-            self._take_sample()  # the quiet time would dilute the sample
             self._sample_timer.reset(load.SAMPLE_SECONDS)
         self._has_new_connection = True
 
