@@ -20,6 +20,7 @@ from callfs.locks.interfaces import ILockService
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.sqlite.readers import Lookups
 from callfs.runtime.fair_queue import Queues
+from callfs.runtime.heap import HeapTrimmer
 from callfs.runtime.ipc import Procedure
 from callfs.runtime.transfer_memory import TransferMemory
 from callfs.storage.upload_slots import LocalSlots, Slots
@@ -74,6 +75,10 @@ class ServedNode(Protocol):
     @property
     def part_memory(self) -> PartMemory:
         """Its memory for the parts of uploads to the bucket."""
+
+    @property
+    def heap(self) -> HeapTrimmer:
+        """The job that returns its freed memory to the system."""
 
     @property
     def pools(self) -> Pools:

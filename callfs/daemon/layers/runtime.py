@@ -78,6 +78,7 @@ class Runtime:
     metrics: Metrics
     pools: Pools
     budget: Budget
+    heap: HeapTrimmer
     queues: Queues
     memory: TransferMemory
     part_memory: PartMemory
@@ -123,6 +124,7 @@ def build_runtime(
         metrics=metrics,
         pools=pools,
         budget=budget,
+        heap=heap,
         queues=queues,
         memory=memory,
         part_memory=PartMemory(

@@ -39,6 +39,8 @@ from callfs.daemon.workers.client_hello import HelloReader
 from callfs.daemon.workers.connections import HandoffConnection
 from callfs.daemon.workers.distribution import ConnectionBalancer, WorkerConnections
 from callfs.metadata.sqlite.store import SqliteStore
+from callfs.metadata.sqlite.writer import CommandWriter
+from callfs.runtime.heap import TRIM_AFTER_BYTES
 
 _HOLD_SECONDS = 3.0
 """How long a connection waits for a worker to start."""
@@ -235,6 +237,13 @@ class OnDemand:
                 self._retire(worker)
         if not self._workers:
             self._rest_checks.stop()
+            self._release_memory()
+
+    def _release_memory(self) -> None:
+        """Return the memory that the past load has left in the main process."""
+        if (writer := _writer(self._node)) is not None:
+            writer.release_cache()
+        self._node.heap.note_freed(TRIM_AFTER_BYTES)
 
     # Measuring the load. A node without connections is not sampled.
 
@@ -294,9 +303,12 @@ def _commit_count(node: ServedNode) -> int:
     """Return a number that grows with each commit of the main process. With a database server, it makes none."""
     if node.membership is not None:
         return node.membership.raft.status().raft.commit
-    if isinstance(node.raw_store, SqliteStore) and node.raw_store.writer is not None:
-        return node.raw_store.writer.commit_count
-    return 0
+    writer = _writer(node)
+    return 0 if writer is None else writer.commit_count
+
+
+def _writer(node: ServedNode) -> CommandWriter | None:
+    return node.raw_store.writer if isinstance(node.raw_store, SqliteStore) else None
 
 
 def _cpu_seconds(pid: int) -> float:

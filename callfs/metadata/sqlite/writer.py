@@ -132,7 +132,7 @@ class CommandWriter:
         self._stopping = False
         self.is_locked_out = False
         self._batcher = Batcher(reactor, self._queue, self._wake)
-        self._batch_ready = False
+        self._batch_ready = self._should_release_cache = False
         self._expiry: IDelayedCall | None = None
         self._batch: list[_QueuedCommand] = []
         self._stopped: Deferred[None] = Deferred()
@@ -180,6 +180,11 @@ class CommandWriter:
         if self._wake_output >= 0:
             with suppress(BlockingIOError):  # a full pipe wakes the thread too
                 os.write(self._wake_output, b"x")
+
+    def release_cache(self) -> None:
+        """Make the thread free the pages that its connection has cached."""
+        self._should_release_cache = True
+        self._wake()
 
     @property
     def commit_count(self) -> int:
@@ -314,6 +319,10 @@ class CommandWriter:
         """Block until a batch is ready. Return false if the writer is stopping and the queue is empty."""
         while True:
             self._poll(0 if self._batch_ready or self._stopping else None)
+            if self._should_release_cache:
+                self._should_release_cache = False
+                with suppress(sqlite3.Error):  # a writer that has failed has closed its connection
+                    self._connection.execute("PRAGMA shrink_memory")
             with self._lock:
                 self._batch_ready = self._batch_ready and bool(self._queue)
                 if self._batch_ready or self._stopping:
