@@ -122,10 +122,12 @@ def test_a_burst_of_transfers_gets_the_memory_of_all_processes(start):
     client = node.client()
     with contextlib.ExitStack() as stack:
         wires = [stack.enter_context(client.connect()) for _ in range(200)]
+        wait_for_connections(node, len(wires))
         for number, wire in enumerate(wires):
-            headers = {**client.authorization(), "Content-Length": str(len(CONTENT)), "Expect": "100-continue"}
+            headers = {**client.authorization(), "Content-Length": str(len(CONTENT))}
             wire.send_request("PUT", f"/v1/files/{number}", headers)
-        assert {wire.read_head().status for wire in wires} == {100}
+            wire.send(CONTENT[:1000])
+        wait_for_gauge(node, "callfs_open_uploads", len(wires))
         assert gauge(node, "callfs_waiting_transfers") == 0
 
 
