@@ -144,9 +144,9 @@ class Counted:
         self.received += received_bytes
         self.sent += sent_bytes
 
-    def connections(self, count: int) -> None:
+    def connections(self, change: int) -> None:
         """See :class:`callfs.web.server.http.context.HTTPMetrics`."""
-        self.open = count
+        self.open += change
 
     def connection_refused(self) -> None:
         """See :class:`callfs.web.server.http.context.HTTPMetrics`."""
