@@ -30,7 +30,6 @@ from callfs.web.server.site import CallFSSite
 
 if TYPE_CHECKING:
     from callfs.daemon.cluster import Membership
-    from callfs.daemon.layers.runtime import Pools
 
 
 class ServedNode(Protocol):
@@ -80,9 +79,8 @@ class ServedNode(Protocol):
     def heap(self) -> HeapTrimmer:
         """The job that returns its freed memory to the system."""
 
-    @property
-    def pools(self) -> Pools:
-        """Its thread pools."""
+    def waiting_disk_jobs(self) -> int:
+        """Return the number of its disk jobs that are waiting for a thread."""
 
 
 class ProcessModel:

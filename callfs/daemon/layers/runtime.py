@@ -87,6 +87,10 @@ class Runtime:
         """Return a runner for :attr:`Pools.disk`."""
         return ThreadRunner(self.reactor, self.pools.disk)
 
+    def waiting_disk_jobs(self) -> int:
+        """Return the number of jobs that are waiting for a thread of :attr:`Pools.disk`."""
+        return int(self.pools.disk.q.qsize())
+
     def query_threads(self) -> ThreadRunner:
         """Return a runner for :attr:`Pools.queries`."""
         return ThreadRunner(self.reactor, self.pools.queries)

@@ -291,7 +291,7 @@ class OnDemand:
             commits=int(commits),
             has_clients=self._has_new_connection or node.site.connection_count > 0,
             has_transfers=node.memory.streams > 0,
-            is_congested=self._is_short_of_memory() or node.pools.disk.q.qsize() > 0,
+            is_congested=self._is_short_of_memory() or node.waiting_disk_jobs() > 0,
         )
 
     def _is_short_of_memory(self) -> bool:
