@@ -23,6 +23,11 @@ from callfs.web.server.http.tls_negotiator import HTTP_1
 _CIPHERS = b"ECDHE+AESGCM:ECDHE+CHACHA20"
 """Only ciphers with forward secrecy and authenticated encryption, as HTTP/2 requires (RFC 9113, section 9.2.2)."""
 
+_PRIORITIZE_CHACHA = 1 << 21
+"""
+``SSL_OP_PRIORITIZE_CHACHA``, which pyOpenSSL does not export. A client that lists ChaCha20 first gets it, because
+that client probably lacks AES instructions.
+"""
 
 _PEM_CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
 
@@ -57,10 +62,8 @@ def _context(chain: Sequence[x509.Certificate], key: PrivateKeyTypes, protocols:
 
     context = SSL.Context(SSL.TLS_SERVER_METHOD)
     context.set_min_proto_version(SSL.TLS1_2_VERSION)
-    context.set_cipher_list(_CIPHERS)
-    context.set_options(
-        SSL.OP_CIPHER_SERVER_PREFERENCE | SSL.OP_NO_COMPRESSION | SSL.OP_NO_RENEGOTIATION | SSL.OP_NO_TICKET
-    )
+    _select_ciphers(context)
+    context.set_options(SSL.OP_NO_COMPRESSION | SSL.OP_NO_RENEGOTIATION | SSL.OP_NO_TICKET)
     context.set_session_cache_mode(SSL.SESS_CACHE_OFF)
     context.set_mode(SSL.MODE_RELEASE_BUFFERS)
     encrypt_whole_buffers(context)
@@ -71,6 +74,27 @@ def _context(chain: Sequence[x509.Certificate], key: PrivateKeyTypes, protocols:
     context.use_privatekey(key)  # type: ignore[arg-type]
     context.check_privatekey()
     return context
+
+
+def _select_ciphers(context: SSL.Context) -> None:
+    """Enable the ciphers that both CallFS and OpenSSL's configuration allow, with AES-128-GCM first."""
+    allowed, acceptable = _enabled_ciphers(), _enabled_ciphers(_CIPHERS)
+    names = [name for name in allowed if name in acceptable]
+    names.sort(key=lambda name: "AES_128_GCM" not in name and "AES128-GCM" not in name)
+    context.set_tls13_ciphersuites(":".join(name for name in names if name.startswith("TLS_")).encode())
+    if tls_1_2 := [name for name in names if not name.startswith("TLS_")]:
+        context.set_cipher_list(":".join(tls_1_2).encode())
+    else:
+        context.set_min_proto_version(SSL.TLS1_3_VERSION)  # OpenSSL refuses an empty list
+    context.set_options(SSL.OP_CIPHER_SERVER_PREFERENCE | _PRIORITIZE_CHACHA)
+
+
+def _enabled_ciphers(tls_1_2: bytes | None = None) -> list[str]:
+    """Return the ciphers of OpenSSL's configuration, optionally with another selection for TLS 1.2."""
+    context = SSL.Context(SSL.TLS_SERVER_METHOD)
+    if tls_1_2 is not None:
+        context.set_cipher_list(tls_1_2)
+    return SSL.Connection(context, None).get_cipher_list()
 
 
 def _read(path: Path, setting: str) -> bytes:

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import os
+import subprocess
+import sys
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 from cryptography.hazmat.primitives import serialization
+from OpenSSL import SSL
 
 from callfs.cli.tls import self_signed_pair
 from callfs.daemon.tls.server_tls import ServerTLS, UnusableCertificate
@@ -90,3 +95,65 @@ def test_saved_by_an_editor(files: tuple[Path, Path], encoding: str) -> None:
     for path in files:
         path.write_text(path.read_text(), encoding, newline="\r\n")
     assert ServerTLS(*files, PROTOCOLS).expires_at > time.time()
+
+
+AES_128, AES_256, CHACHA = "TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"
+OLD_128, OLD_256, OLD_CHACHA = (
+    f"ECDHE-ECDSA-{name}" for name in ("AES128-GCM-SHA256", "AES256-GCM-SHA384", "CHACHA20-POLY1305")
+)
+
+
+def negotiate(files, offered):
+    """Return the cipher that a client gets for an offer of one TLS version's ciphers, or ``None``."""
+    context = SSL.Context(SSL.TLS_CLIENT_METHOD)
+    if offered.startswith("TLS_"):
+        context.set_min_proto_version(SSL.TLS1_3_VERSION)
+        context.set_tls13_ciphersuites(offered.encode())
+    else:
+        context.set_max_proto_version(SSL.TLS1_2_VERSION)
+        context.set_cipher_list(offered.encode())
+    client = SSL.Connection(context, None)
+    server = ServerTLS(*map(Path, files), PROTOCOLS).serverConnectionForTLS(None)
+    client.set_connect_state()
+    server.set_accept_state()
+    for end, other in ((client, server), (server, client)) * 2:
+        try:
+            with suppress(SSL.WantReadError):
+                end.do_handshake()
+        except SSL.Error:
+            return None
+        with suppress(SSL.WantReadError):
+            other.bio_write(end.bio_read(65536))
+    return server.get_cipher_name()
+
+
+@pytest.mark.parametrize(
+    ("offered", "chosen"),
+    [
+        ((AES_256, CHACHA, AES_128), AES_128),
+        ((CHACHA, AES_128), CHACHA),
+        ((AES_256,), AES_256),
+        ((OLD_256, OLD_CHACHA, OLD_128), OLD_128),
+        ((OLD_CHACHA, OLD_128), OLD_CHACHA),
+        (("ECDHE-ECDSA-AES128-SHA256",), None),
+    ],
+)
+def test_choice_of_cipher(files, offered, chosen):
+    assert negotiate(files, ":".join(offered)) == chosen
+
+
+@pytest.mark.parametrize(
+    ("tls_1_2", "chosen"), [(f"{OLD_256}:ECDHE-ECDSA-AES128-SHA256", OLD_256), ("ECDHE-ECDSA-AES128-SHA256", None)]
+)
+def test_ciphers_that_the_policy_removes_stay_off(files, tmp_path, tls_1_2, chosen):
+    """OpenSSL reads its configuration once, so this needs a new process."""
+    (policy := tmp_path / "openssl.cnf").write_text(
+        "openssl_conf = init\n[init]\nssl_conf = ssl\n[ssl]\nsystem_default = policy\n"
+        f"[policy]\nCiphersuites = {AES_256}\nCipherString = {tls_1_2}\n"
+    )
+    offers = [f"{CHACHA}:{AES_128}:{AES_256}", AES_128, f"{OLD_CHACHA}:{OLD_128}:{OLD_256}", tls_1_2]
+    script = f"import sys, {__name__} as t; print([t.negotiate(sys.argv[1:], offer) for offer in {offers}])"
+    output = subprocess.check_output(
+        [sys.executable, "-c", script, *files], env=os.environ | {"OPENSSL_CONF": str(policy)}, text=True
+    )
+    assert output.strip() == str([AES_256, None, chosen, chosen])
