@@ -8,6 +8,8 @@ all unsent data waits in the TCP transport, which provides the back-pressure in 
 Each direction closes separately, as in plain TCP. The peer's side ends with ``close_notify`` or with the end of
 the TCP stream. Accepting the latter is safe for messages with their own framing, such as HTTP requests.
 
+The transport can lend its encryption to a thread that writes to the socket itself; see :meth:`TLSTransport.lend`.
+
 The HTTP server uses this transport directly. Raft and the HTTP client use it through ``tls_endpoints.py``.
 """
 
@@ -15,6 +17,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Any
 
 from OpenSSL import SSL
@@ -23,6 +26,9 @@ from zope.interface import implementer
 
 from callfs.runtime.tcp import DirectWriter, buffered_bytes, discard_unsent
 from callfs.runtime.tls_records import BUFFER_BYTES, SLICE_BYTES, RecordLayer
+
+_MAX_POSTPONED_BYTES = 16 * 1024
+"""The input after which reading stops during a loan. Until then, reading reveals at once that the peer has left."""
 
 
 @implementer(ITransport, IConsumer, IPushProducer)
@@ -50,12 +56,21 @@ class TLSTransport:
         self._output = DirectWriter(transport)
         self._read_closed = False
         self._write_closed = False
+        self._is_paused = False
+        self._postponed: list[Callable[[], None]] | None = None
+        """The calls that wait for the end of a loan, in order, or ``None`` if the record layer is not lent."""
+        self._postponed_bytes = 0
 
     # Events of the TCP transport.
 
     def dataReceived(self, data: bytes) -> None:
         """Process data from the peer."""
-        if not self._read_closed:
+        if self._postponed is not None:
+            self._postponed.append(partial(self.dataReceived, data))
+            self._postponed_bytes += len(data)
+            if self._postponed_bytes >= _MAX_POSTPONED_BYTES:
+                self.transport.pauseProducing()
+        elif not self._read_closed:
             self._records.add_input(data)
             self.advance()
 
@@ -87,7 +102,7 @@ class TLSTransport:
 
     def readConnectionLost(self) -> None:
         """Handle the end of the peer's data."""
-        if self._read_closed:
+        if self._read_closed or self._postpone(self.readConnectionLost):
             return
         self._read_closed = True
         self.transport.pauseProducing()
@@ -110,6 +125,7 @@ class TLSTransport:
     def connectionLost(self, reason: Any) -> None:
         """Notify the protocol that the TCP connection has closed."""
         self._read_closed = self._write_closed = True
+        self._postponed = None
         del self._tls, self._records  # their buffers must not wait for the garbage collector
         discard_unsent(self.transport)
         protocol, self.protocol = self.protocol, None
@@ -123,6 +139,9 @@ class TLSTransport:
         if self._write_closed:
             # Otherwise the producer would go through its whole source before it learns of the closure.
             self._pause_producer()
+            return
+        if self._postponed is not None:
+            self._postponed.append(partial(self.write, data))
             return
         rest = memoryview(data)
         try:
@@ -158,6 +177,44 @@ class TLSTransport:
             if len(records) < BUFFER_BYTES:
                 break
 
+    # Lending.
+
+    def lend(self) -> RecordLayer | None:
+        """
+        Give the caller the exclusive use of the record layer, and of the socket's sending side.
+
+        Until :meth:`take_back`, input, output and an orderly close are postponed. An abort or a lost connection
+        takes effect at once, because neither uses the record layer. A borrower that fails must abort.
+
+        :return: ``None`` if earlier output is still buffered, or if the sending side has closed.
+        """
+        assert self._postponed is None, "the record layer is already lent"
+        if self._write_closed or buffered_bytes(self.transport):
+            return None
+        self._postponed, self._postponed_bytes = [], 0
+        return self._records
+
+    def take_back(self, unsent: bytes) -> None:
+        """
+        End a loan, and make the postponed calls.
+
+        :param unsent: the output that the borrower has taken from the record layer, but not written to the socket.
+        """
+        postponed, self._postponed = self._postponed, None
+        if postponed is None or self._write_closed:
+            return
+        self.transport.write(unsent)
+        if self._postponed_bytes >= _MAX_POSTPONED_BYTES and not self._is_paused:
+            self.resumeProducing()
+        for call in postponed:
+            call()
+
+    def _postpone(self, call: Callable[[], None]) -> bool:
+        """Postpone a call if the record layer is lent, and return whether it is."""
+        if self._postponed is not None:
+            self._postponed.append(call)
+        return self._postponed is not None
+
     # Closing.
 
     def _send_close_notify(self) -> None:
@@ -170,7 +227,7 @@ class TLSTransport:
 
     def loseWriteConnection(self) -> None:
         """Close the sending side once all output has been sent, and continue reading."""
-        if not self._write_closed:
+        if not self._write_closed and not self._postpone(self.loseWriteConnection):
             self._send_close_notify()
             self.transport.unregisterProducer()
             self.transport.loseWriteConnection()
@@ -181,7 +238,7 @@ class TLSTransport:
 
         Closing earlier would reset the connection if more data arrived, which can destroy output in flight.
         """
-        if self.disconnecting:
+        if self.disconnecting or self._postpone(self.loseConnection):
             return
         self.disconnecting = True
         self.loseWriteConnection()
@@ -207,11 +264,13 @@ class TLSTransport:
 
     def pauseProducing(self) -> None:
         """Stop reading, unless the connection is only waiting for the peer to close it."""
+        self._is_paused = True
         if not self.disconnecting:
             self.transport.pauseProducing()
 
     def resumeProducing(self) -> None:
         """Resume reading."""
+        self._is_paused = False
         if not self._read_closed:
             self.transport.resumeProducing()
 

@@ -23,6 +23,7 @@ or HTTP/3.
 ``headers.py``         The status line and response headers
 ``caching.py``         The headers that keep responses out of shared caches
 ``sendfile.py``        Zero-copy transfer from a file to a socket
+``tls_file.py``        Sending a file over TLS from a thread
 ``splice.py``          Zero-copy transfer from one socket to another
 ``idle_timer.py``      Idle timeouts
 ``forwarded.py``       Resolving the client's address behind trusted proxies

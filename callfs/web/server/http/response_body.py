@@ -64,7 +64,7 @@ class ResponseStream(Protocol):
         self, descriptor: int, start: int, length: int, checksums: Checksums | None, pace: Pace
     ) -> Deferred[int] | None:
         """
-        Send a range of a file with zero-copy I/O.
+        Send a range of a file from a thread, bypassing the transport.
 
         :param checksums: the checksums that each chunk must match before any of it is sent.
         :return: a Deferred that fires with the number of bytes sent, which is less than ``length`` at end of file
@@ -211,7 +211,7 @@ async def _send_range(stream: ResponseStream, reader: IBlobReader, part: ByteRan
         rest = await _splice_range(stream, reader, part, output)
     else:
         rest = ByteRange(part.start + await sending, part.end)
-    # If zero-copy I/O stopped early, the reader continues from another copy or raises the reason.
+    # If the transfer stopped early, the reader continues from another copy or raises the reason.
     await output.copy(reader, rest)
 
 

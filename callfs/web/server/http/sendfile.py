@@ -110,7 +110,7 @@ class DuplicatedFds:
     def __init__(self, originals: Sequence[int]) -> None:
         self._lock = threading.Lock()
         self._in_use = False
-        self._released = False
+        self.is_released = False
         self.descriptors: list[int] = []
         try:
             for original in originals:
@@ -126,7 +126,7 @@ class DuplicatedFds:
     def use(self, job: Callable[[], T], otherwise: T) -> T:
         """Run a job, or return ``otherwise`` if already released. Call this from one pool thread at a time."""
         with self._lock:
-            if self._released:
+            if self.is_released:
                 return otherwise
             self._in_use = True
         try:
@@ -137,13 +137,13 @@ class DuplicatedFds:
     def _job_ended(self) -> None:
         with self._lock:
             self._in_use = False
-            if self._released:
+            if self.is_released:
                 self._close()
 
     def release(self) -> None:
         """Close the descriptors now, or when the running job finishes."""
         with self._lock:
-            self._released = True
+            self.is_released = True
             if not self._in_use:
                 self._close()
 
@@ -229,8 +229,11 @@ def plain_tcp_socket(transport: Any) -> socket.socket | None:
     return handle if isinstance(handle, socket.socket) else None
 
 
-Pace = Callable[[Awaitable[None]], Awaitable[None]]
-"""A function that takes a wait for the client, and returns when the transfer may continue."""
+Pace = Callable[[Awaitable[None] | None], Awaitable[None]]
+"""
+A function that takes a wait for the client, and returns when the transfer may continue. Given ``None``, it waits
+for the transport, if that has paused its producer.
+"""
 
 
 class Sender:
@@ -367,12 +370,7 @@ class FileFlow:
         if checksums is None:
             return length
         if self._offset >= self._verified_end or self._now_seconds() > self._verified_until_seconds:
-            start, end = checksums.covering(self._offset, self._offset + length)
-            try:
-                intact = checksums.intact_bytes(start, _read_into_buffer(self.source, start, end - start))
-            except OSError:
-                intact = 0  # the caller reads the rest itself, which reports the error and tries other copies
-            self._verified_end = start + intact
+            self._verified_end = self._offset + len(read_intact(self.source, self._offset, length, checksums))
             self._verified_until_seconds = self._now_seconds() + _VERIFIED_SECONDS
         return max(0, min(length, self._verified_end - self._offset))
 
@@ -380,6 +378,23 @@ class FileFlow:
         count = os.sendfile(self.target, self.source, self._offset, length)
         self._offset += count
         return count
+
+
+def read_intact(descriptor: int, offset: int, length: int, checksums: Checksums | None) -> memoryview:
+    """
+    Read and verify a range of a file. The result is valid until this thread's next call.
+
+    :return: the content from ``offset`` to the end of the range's last chunk. It is shorter if the file ends early,
+        is damaged or cannot be read. The caller then uses the file's reader, which tries other copies.
+    """
+    start, end = (offset, offset + length) if checksums is None else checksums.covering(offset, offset + length)
+    try:
+        data = _read_into_buffer(descriptor, start, end - start)
+    except OSError:
+        return memoryview(b"")
+    if checksums is None:
+        return data
+    return data[offset - start : checksums.intact_bytes(start, data)]
 
 
 class _ThreadBuffer(threading.local):

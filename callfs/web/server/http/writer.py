@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
 from twisted.internet.defer import Deferred
@@ -24,7 +24,8 @@ from callfs.runtime.tcp import (
     underlying_socket,
     wait_until_acked,
 )
-from callfs.web.server.http import splice
+from callfs.runtime.tls_transport import TLSTransport
+from callfs.web.server.http import splice, tls_file
 from callfs.web.server.http.context import Context
 from callfs.web.server.http.forwarded import normalize_address
 from callfs.web.server.http.headers import header_lines, static_block, status_line
@@ -72,6 +73,14 @@ def serialize_head(head: ResponseHead, date_line: bytes, static: bytes, *, chunk
 
 _DirectSend = Callable[[Sender, int], Coroutine[Deferred[Any], Any, int]]
 """A function that uses a :class:`Sender` to write to a socket descriptor."""
+
+
+async def _to_client(sending: Awaitable[int]) -> int:
+    """Wait for a transfer that bypasses the transport, and translate the errors of its connection."""
+    try:
+        return await sending
+    except (ConnectionError, TimeoutError):
+        raise ClientDisconnected from None
 
 
 @implementer(IPushProducer)
@@ -230,7 +239,15 @@ class ResponseWriter(Protocol):
     def send_file(
         self, descriptor: int, start: int, length: int, checksums: Checksums | None, pace: Pace
     ) -> Deferred[int] | None:
-        """Send a range of a file with zero-copy I/O, if the connection is plain TCP."""
+        """Send a range of a file from a thread: encrypted over TLS, and otherwise with zero-copy I/O."""
+        context = self._context
+        if isinstance(self.transport, TLSTransport):
+            if length < tls_file.MIN_BYTES or self._socket is None or context.pool is None or self._chunked:
+                return None
+            encrypting = tls_file.TLSFileSender(
+                context.clock, context.pool, context.memory, self.transport, self._count_sent
+            )
+            return Deferred.fromCoroutine(_to_client(encrypting.send(descriptor, start, length, checksums, pace)))
         return self._bypass_transport(
             lambda sender, target: send_file(sender, target, descriptor, start, length, checksums), pace
         )
@@ -265,10 +282,7 @@ class ResponseWriter(Protocol):
         if self._plain_socket is None or self._context.pool is None:
             raise ClientDisconnected
         sender = Sender(self._context.clock, self._context.pool, self._count_sent, self._wait_for_client, pace)
-        try:
-            return await send(sender, self._plain_socket.fileno())
-        except (ConnectionError, TimeoutError):
-            raise ClientDisconnected from None
+        return await _to_client(send(sender, self._plain_socket.fileno()))
 
     async def _wait_for_flush(self) -> None:
         """Wait until the transport has passed all buffered data to the kernel."""
