@@ -31,7 +31,10 @@ from callfs.web.server.http.sendfile import DuplicatedFds, Pace, poll_briefly, r
 MIN_BYTES = 2 * 1024 * 1024
 """The smallest range that is worth a job. For less, handing it to a thread costs more time than it saves."""
 
-_JOB_SECONDS = 0.02
+_MAX_WRITE_BYTES = 64 * 1024
+"""The most content in one write. Larger writes are no faster, and a paused download would keep more."""
+
+_JOB_SECONDS = 0.1
 """A job returns after this time, so that other jobs get a pool thread and the connection's input is handled."""
 
 
@@ -78,7 +81,8 @@ class TLSFileSender:
         """Lend the record layer to one job. Return false if the transport cannot lend it."""
         if (records := self.transport.lend()) is None:
             return False
-        before, job = file.position, partial(file.send_some, records, self.memory.buffer_bytes)
+        before = file.position
+        job = partial(file.send_some, records, min(self.memory.buffer_bytes, _MAX_WRITE_BYTES))
         try:
             unsent = await deferToThreadPool(self.reactor, self.pool, file.fds.use, job, b"")
         except BaseException:

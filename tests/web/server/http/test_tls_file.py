@@ -150,6 +150,8 @@ class TLSFileTests(SiteCase):
     async def finish(self):
         """Open the gate, and read to the end. Return the bodies, and whether they ended with close_notify."""
         self.gate.opened.set()
+        # A full socket ends the job, so postponed input is handled in the middle of the body.
+        await self.until(lambda: not self.pool.working)
         data, is_clean = await self.in_thread(lambda: read_to_end(self.client.tls))
         self.client.socket.close()
         await self.check_released()
