@@ -3,27 +3,25 @@
 from __future__ import annotations
 
 import errno
+import json
 import os
 import shlex
 import socket
-import ssl
 import subprocess  # nosec B404
 import sys
 import threading
 import time
+from contextlib import closing, suppress
+from http import HTTPStatus
+from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import click
 
 from callfs.cli.config import TEMPORARY_PREFIX, initial_configuration, new_key, write_new
-from callfs.cli.files.common import printable
-from callfs.cli.files.failures import FAILURE_STATUS, report_failures
-from callfs.cli.importing.directory import DirectorySource
-from callfs.cli.importing.overlap import check_directory
-from callfs.cli.importing.source import is_local
 from callfs.cli.options import USAGE_STATUS, config_path, exit_if_invalid, load_configuration
-from callfs.cli.server import run_server
-from callfs.client.daemon import DaemonClient, DaemonFailure
+from callfs.cli.server import FAILURE_STATUS, run_server
 from callfs.config.addresses import addresses_conflict, default_base_url, parse_host_port
 from callfs.config.files import read_value
 from callfs.config.loader import check_short_names
@@ -148,6 +146,12 @@ def _create_configuration(path: Path) -> None:
 
 def _check_source(source: str, folder: Path) -> None:
     """Exit before anything is created if the source is invalid or unreadable."""
+    # These import the client package, which a node does not need.
+    from callfs.cli.files.failures import report_failures
+    from callfs.cli.importing.directory import DirectorySource
+    from callfs.cli.importing.overlap import check_directory
+    from callfs.cli.importing.source import is_local
+
     with report_failures("serve"):
         if is_local(source):
             check_directory(source, [folder])
@@ -156,6 +160,8 @@ def _check_source(source: str, folder: Path) -> None:
 
 def _import(source: str, config_file: Path, owner: str) -> int:
     """Run the import in a process of its own, so that the daemon never reads the source. Return its exit status."""
+    from callfs.cli.files.common import printable  # _check_source has imported it
+
     click.echo(f"\nImporting {printable(source)}. The node already serves the files that have arrived.\n", err=True)
     arguments = ["import", "--config", str(config_file), "--owner", owner, "--", source, "/"]
     # -P keeps modules in the working directory, which may be the source, from being imported.
@@ -218,13 +224,18 @@ def _is_in_use(address: str) -> bool:
 
 def _wait_until_ready(config: Config, key: str) -> bool:
     """Return whether the example command succeeds in time. Another daemon at this address would reject the key."""
-    tls = ssl.create_default_context()
+    url = urlsplit(config.external_url)
+    connect = HTTPSConnection if url.scheme == "https" else HTTPConnection
     deadline = time.monotonic() + _STARTUP_TIMEOUT_SECONDS
-    while time.monotonic() < deadline:
-        try:
-            DaemonClient(config.external_url, key, 1.0, tls).get("/v1/directories/")
-            return True
-        except DaemonFailure:
+    with closing(connect(url.netloc, timeout=1.0)) as connection:
+        while time.monotonic() < deadline:
+            with suppress(OSError, HTTPException, ValueError):
+                connection.request("GET", f"{url.path}/v1/directories/", headers={"Authorization": f"Bearer {key}"})
+                response = connection.getresponse()
+                json.load(response)  # another program may answer with a page
+                if response.status == HTTPStatus.OK:
+                    return True
+            connection.close()
             time.sleep(0.1)
     return False
 

@@ -14,7 +14,7 @@ from callfs.cli.options import config_option
 from callfs.cli.output import table
 from callfs.cli.verbs import VerbGroup
 from callfs.client import CallFSError, Client, NotFound, Webhook
-from callfs.client.webhooks import without_password
+from callfs.runtime.url_passwords import without_password
 
 
 @click.group(cls=VerbGroup, epilog=STATUS_HELP)

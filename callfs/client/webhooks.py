@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
-from urllib.parse import quote, urlsplit
+from urllib.parse import quote
 
 from callfs.client.arguments import ServerPath, path_text
 from callfs.client.base import BaseClient, json_request
@@ -79,13 +79,6 @@ def parse_webhook(item: Mapping[str, Any]) -> Webhook:
         last_error=item["last_error"],
         secret=item.get("secret"),
     )
-
-
-def without_password(url: str) -> str:
-    """Return a URL with its password masked. A user name without a password is a token, and is masked too."""
-    userinfo = urlsplit(url).netloc.rpartition("@")[0]
-    user, colon, password = userinfo.partition(":")
-    return url.replace(f"{userinfo}@", f"{user}:***@" if colon and password else "***@", 1) if userinfo else url
 
 
 class WebhookMethods(BaseClient):

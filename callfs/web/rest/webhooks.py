@@ -8,11 +8,11 @@ from klein import Klein
 from msgspec import Struct
 from msgspec.structs import asdict
 
-from callfs.client.webhooks import without_password
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.webhooks.registry import HookStatus
 from callfs.fs.webhooks.sender import MAX_URL_LENGTH
 from callfs.paths import ROOT, canonical
+from callfs.runtime.url_passwords import without_password
 from callfs.web.bodies import JsonBody, reject_body
 from callfs.web.messages import Request
 from callfs.web.routing import Access, Operation, route
