@@ -12,7 +12,7 @@ import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextvars import Context, copy_context
 from functools import wraps
-from typing import Any, Protocol
+from typing import Any, NoReturn, Protocol
 
 from klein import Klein
 from klein.interfaces import IKleinRequest
@@ -64,25 +64,38 @@ class _RawSegment(BaseConverter):
     weight = 100
 
 
+class _MatchingRule(Rule):
+    """A rule that only matches URLs. Werkzeug would also compile two functions that build them."""
+
+    def _compile_builder(self, append_unknown: bool = True) -> Callable[..., tuple[str, str]]:
+        return _build_url
+
+
+def _build_url(*_args: object, **_values: object) -> NoReturn:
+    raise NotImplementedError("routes do not build URLs")
+
+
 def register(router: Klein, entry: Route) -> None:
     """Add a route to the Klein app of its resource. It calls the resource's method ``entry.name``."""
     if entry.name in router.endpoints:
         raise ValueError(f"two routes of one resource have the name {entry.name}")
 
-    def endpoint(resource: object, request: KleinRequest, **captures: str) -> Awaitable[None]:
+    def endpoint(resource: object, request: KleinRequest, **captures: str) -> Deferred[None]:
         # Look the function up by name, because a worker's proxy of the resource has its own.
-        return request.run(entry, getattr(resource, entry.name), captures)
+        return Deferred.fromCoroutine(request.run(entry, getattr(resource, entry.name), captures))
 
+    # Klein.route always creates a plain Rule. Klein splits the path after this many segments, which no route uses.
+    endpoint.segment_count = 0  # type: ignore[attr-defined]
+    router.endpoints[entry.name] = endpoint  # type: ignore[assignment]
     url_map = router.url_map
     url_map.converters = {**url_map.converters, "rawpath": _RawPath, "rawsegment": _RawSegment}
     url_map.merge_slashes = False
     url = CAPTURE.sub(lambda found: f"<raw{'path' if found[1] == 'path' else 'segment'}:{found[1]}>", entry.pattern)
     root = url.removesuffix("/<rawpath:path>")
     for each in [url] if root == url or "<" in root else [url, root]:
-        router.route(each, methods=entry.methods, endpoint=entry.name)(endpoint)
-    # Remove the HEAD method that Werkzeug adds to every GET rule.
-    for rule in url_map.iter_rules(entry.name):
-        rule.methods = set(entry.methods)
+        rule = _MatchingRule(each, methods=entry.methods, endpoint=entry.name)
+        rule.methods = set(entry.methods)  # without the HEAD method that Werkzeug adds to every GET rule
+        url_map.add(rule)
 
 
 class _MountedRule(Rule):
