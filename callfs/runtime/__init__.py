@@ -7,6 +7,9 @@ Low-level building blocks that the rest of CallFS runs on.
 ``threads.py``            Runs blocking functions in threads
 ``ipc.py``                Types for calls between the processes of a node
 ``imports.py``            Excludes imported modules from garbage collection
+``pinned_modules.py``     Imports modules late, in the version that a process started with
+``pinned_files.py``       Keeps installed files readable after an upgrade
+``url_passwords.py``      Masks the password in a URL
 ``background_hash.py``    Hashes a stream in a second thread
 ``hash_queue.py``         Hashes an upload in its own thread, without blocking the reactor
 ``batching.py``           Collects work into batches

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import tempfile
 
 _MEMORY_DIRECTORY = "/dev/shm"  # noqa: S108  # nosec B108  # files in it are created by tempfile
 
@@ -17,6 +16,8 @@ def shared_memory(name: str, size_bytes: int) -> int:
     try:
         descriptor = os.memfd_create(name, os.MFD_CLOEXEC)
     except (AttributeError, OSError):
+        import tempfile  # an idle fork server imports this module
+
         # Builds for old C libraries, such as conda-forge's, lack the function, and a sandbox may forbid the call.
         directory = _MEMORY_DIRECTORY if os.access(_MEMORY_DIRECTORY, os.W_OK) else None
         with tempfile.TemporaryFile(prefix=name, dir=directory) as file:
