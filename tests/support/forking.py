@@ -43,6 +43,7 @@ PRELOADED = (
     "callfs.daemon.sftp",
     "callfs.daemon.workers.worker",
     "callfs.web.server.http3.endpoint",
+    "callfs.web.websocket.connection",
     "callfs.backends.s3.backend",
     "callfs.cli.importing.bucket",
     "callfs.daemon.tls.acme_order",

@@ -19,14 +19,16 @@ from twisted.logger import LogEvent, Logger
 
 from callfs.auth.authenticator import ApiKeys
 from callfs.runtime.tcp import unacked_bytes, underlying_transport
+from callfs.runtime.threads import SynchronousRunner
 from callfs.telemetry.metrics import Metrics
 from callfs.web.credentials import RequestAuthenticator
 from callfs.web.front_end import RestFrontEnd
 from callfs.web.rest.files.resource import FileResource
 from callfs.web.server.http.context import SiteSettings
 from callfs.web.server.site import CallFSSite
-from callfs.web.websocket.connection import ConnectionLimits, TransferConnection
+from callfs.web.websocket.connection import TransferConnection
 from callfs.web.websocket.front_end import WebSocketFrontEnd
+from callfs.web.websocket.limits import ConnectionLimits
 from callfs.web.websocket.transfers import WebSocketTransfers
 from tests.support import unguarded
 from tests.support.engine import EngineCase, settled
@@ -149,6 +151,7 @@ class WebSocketCase(EngineCase):
             max_upload_bytes=MAX_UPLOAD_BYTES,
             limits=self.limits,
             clock=self.clock,
+            threads=SynchronousRunner(),
             metrics=self.counted,
             max_transfers=lambda: MOST_OPEN,
             memory=transfer_memory(),

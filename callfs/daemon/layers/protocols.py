@@ -26,6 +26,7 @@ from callfs.daemon.tls.server_tls import ServerTLS
 from callfs.fs.cached_reads import CachedReads
 from callfs.fs.filesystem import Filesystem
 from callfs.metadata.sqlite.store import SqliteStore
+from callfs.runtime.threads import ThreadRunner
 from callfs.storage.context import StorageContext
 from callfs.web.cors import CorsPolicy
 from callfs.web.front_end import RestFrontEnd
@@ -45,8 +46,8 @@ from callfs.web.tokens.front_end import TokenFrontEnd
 from callfs.web.tokens.short_reads import TokenReader
 from callfs.web.tus.front_end import TusFrontEnd
 from callfs.web.webdav.front_end import WebdavFrontEnd
-from callfs.web.websocket.connection import ConnectionLimits
 from callfs.web.websocket.front_end import WebSocketFrontEnd
+from callfs.web.websocket.limits import ConnectionLimits
 from callfs.web.websocket.transfers import WebSocketTransfers
 
 if TYPE_CHECKING:
@@ -174,6 +175,7 @@ def _build_websocket_transfers(
             read_timeout_seconds=server.read_timeout, write_timeout_seconds=server.write_timeout
         ),
         clock=runtime.reactor,
+        threads=ThreadRunner(runtime.reactor, runtime.pools.queries),
         metrics=runtime.metrics,
         memory=runtime.memory,
         # WebSockets can stay open indefinitely, so half of the connections are reserved for ordinary requests.

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import TYPE_CHECKING
 
 from callfs.model import Principal
 from callfs.runtime.requesters import Client, Requester, client_of
 from callfs.runtime.tcp import has_peer_closed, round_trip_seconds, underlying_socket
-from callfs.web.websocket.connection import TransferConnection
+
+if TYPE_CHECKING:
+    from callfs.web.websocket.connection import TransferConnection
 
 
 class _Caller:

@@ -19,10 +19,9 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Any, Protocol
 
-from autobahn.twisted.websocket import WebSocketServerProtocol
+from autobahn.twisted.websocket import WebSocketServerFactory, WebSocketServerProtocol
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IHalfCloseableProtocol, IReactorTime
 from twisted.python.failure import Failure
@@ -31,10 +30,11 @@ from zope.interface import implementer
 
 from callfs.runtime.quantities import size_text
 from callfs.runtime.tcp import bytes_acked, discard_unsent, underlying_socket, underlying_transport
-from callfs.web.server.http.idle_timer import MIN_READ_RATE, IdleTimer, SlowReaderTimer
+from callfs.web.server.http.idle_timer import IdleTimer, SlowReaderTimer
 from callfs.web.websocket.backpressure import WriteFlowControl
 from callfs.web.websocket.close_codes import MESSAGE_TOO_BIG, NORMAL_CLOSURE, truncate_reason
 from callfs.web.websocket.handshake import VERSION, Handshake
+from callfs.web.websocket.limits import ConnectionLimits
 
 MAX_MESSAGE_BYTES = 1024 * 1024
 
@@ -43,23 +43,6 @@ _READ_BYTES = 16 * 1024
 
 _HEAD_END = b"\r\n\r\n"
 _CUSTOM_CODES = range(3000, 5000)
-
-
-@dataclass(frozen=True, kw_only=True)
-class ConnectionLimits:
-    """
-    The timeouts of a WebSocket connection.
-
-    :param read_timeout_seconds: how long to wait for a client that sends nothing while data is expected.
-    :param write_timeout_seconds: how long to wait for a client that reads nothing.
-    :param min_read_rate: in bytes per second; see :class:`callfs.web.server.http.idle_timer.SlowReaderTimer`.
-    :param linger_seconds: how long to wait for the client's reply to a Close frame that reported an error.
-    """
-
-    read_timeout_seconds: float = 30.0
-    write_timeout_seconds: float = 30.0
-    min_read_rate: int = MIN_READ_RATE
-    linger_seconds: float = 2.0
 
 
 class Transfer(Protocol):
@@ -410,3 +393,22 @@ def _minimal_request(handshake: Handshake) -> bytes:
     if handshake.subprotocol is not None:
         lines.append(f"Sec-WebSocket-Protocol: {handshake.subprotocol}")
     return "\r\n".join([*lines, "", ""]).encode("ascii")
+
+
+def autobahn_factory(clock: IReactorTime) -> Any:
+    """
+    Build and configure Autobahn's factory.
+
+    Autobahn's timeouts are disabled, because they do not allow for a pending commit or a slow reader. Compression
+    is declined, because it needs 300 KiB per connection and lets a small message expand into a large one.
+    """
+    factory = WebSocketServerFactory(reactor=clock, server="")
+    factory.setProtocolOptions(
+        versions=[13],
+        webStatus=False,
+        failByDrop=False,
+        openHandshakeTimeout=0,
+        closeHandshakeTimeout=0,
+        perMessageCompressionAccept=lambda offers: None,
+    )
+    return factory

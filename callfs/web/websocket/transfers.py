@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any
+from importlib import import_module
+from typing import TYPE_CHECKING, Any
 
-from autobahn.twisted.websocket import WebSocketServerFactory
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.task import LoopingCall
@@ -15,6 +15,7 @@ from twisted.logger import Logger
 from callfs.errors import ServerBusy, ServiceUnavailable
 from callfs.fs.filesystem import Filesystem
 from callfs.model import Principal
+from callfs.runtime.threads import JobRunner
 from callfs.runtime.transfer_memory import TransferMemory
 from callfs.telemetry.metrics import Metrics
 from callfs.web import write_options
@@ -23,10 +24,13 @@ from callfs.web.messages import Policy, Request, Sender
 from callfs.web.semantics.conditional import entity_tags
 from callfs.web.server.http.front_end import Upgraded
 from callfs.web.server.http.headers import static_fields
-from callfs.web.websocket.connection import ConnectionLimits, TransferConnection
 from callfs.web.websocket.download import DownloadSource, DownloadTransfer
 from callfs.web.websocket.handshake import Handshake, Mode, parse_handshake
+from callfs.web.websocket.limits import ConnectionLimits
 from callfs.web.websocket.upload import UploadTarget, UploadTransfer
+
+if TYPE_CHECKING:
+    from callfs.web.websocket.connection import TransferConnection
 
 _log = Logger()
 
@@ -57,6 +61,7 @@ class WebSocketTransfers:
     :param max_upload_bytes: the maximum upload size. A larger upload is closed with code 1009.
     :param limits: the connection timeouts.
     :param clock: the clock used for timeouts.
+    :param threads: imports Autobahn for the first handshake.
     :param max_transfers: returns the maximum number of concurrent transfers. It is called for each handshake.
     :param transport_security: the ``Strict-Transport-Security`` value sent over TLS, or empty to omit it.
     :param cross_origin: the CORS policy, which lists the other origins that may connect.
@@ -69,6 +74,7 @@ class WebSocketTransfers:
         max_upload_bytes: int,
         limits: ConnectionLimits,
         clock: IReactorTime,
+        threads: JobRunner,
         metrics: Metrics,
         max_transfers: Callable[[], int],
         transport_security: str = "",
@@ -84,7 +90,8 @@ class WebSocketTransfers:
         self._limits = limits
         self._clock = clock
         self._metrics = metrics
-        self._factory = _autobahn_factory(clock)
+        self._threads = threads
+        self._factory: Any = None
         self._open: set[_ActiveTransfer] = set()
         self._stopped: Deferred[None] | None = None
         self._check: IDelayedCall | None = None
@@ -101,6 +108,12 @@ class WebSocketTransfers:
         handshake = parse_handshake(
             request.headers, request.parameters, request.host, request.directory_expected, self._cross_origin
         )
+        if self._factory is None:
+            # Few nodes ever get a WebSocket. Autobahn takes 5 MiB, and its import would stall the reactor.
+            await self._threads.run(import_module, "callfs.web.websocket.connection")
+        from callfs.web.websocket.connection import TransferConnection, autobahn_factory
+
+        self._factory = self._factory or autobahn_factory(self._clock)
         transfer = await self._build_transfer(request, sender, handshake)
         if self._stopped is not None:
             raise ServiceUnavailable("the server is stopping")
@@ -199,22 +212,3 @@ class WebSocketTransfers:
             self._check = None
         if self._stopped is not None and not self._stopped.called:
             self._stopped.callback(None)
-
-
-def _autobahn_factory(clock: IReactorTime) -> Any:
-    """
-    Build and configure Autobahn's factory.
-
-    Autobahn's timeouts are disabled, because they do not allow for a pending commit or a slow reader. Compression
-    is declined, because it needs 300 KiB per connection and lets a small message expand into a large one.
-    """
-    factory = WebSocketServerFactory(reactor=clock, server="")
-    factory.setProtocolOptions(
-        versions=[13],
-        webStatus=False,
-        failByDrop=False,
-        openHandshakeTimeout=0,
-        closeHandshakeTimeout=0,
-        perMessageCompressionAccept=lambda offers: None,
-    )
-    return factory

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
@@ -18,7 +19,9 @@ from callfs.web.messages import Sender
 from callfs.web.server.http.request_body import BodyStream
 from callfs.web.websocket.caller import working_for
 from callfs.web.websocket.close_codes import NORMAL_CLOSURE, close_code, close_reason
-from callfs.web.websocket.connection import TransferConnection
+
+if TYPE_CHECKING:
+    from callfs.web.websocket.connection import TransferConnection
 
 _log = Logger()
 

@@ -12,8 +12,8 @@ import struct
 from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import PeerUnavailable
 from callfs.runtime.tcp import underlying_socket
-from callfs.web.websocket.connection import ConnectionLimits
 from callfs.web.websocket.download import MESSAGE_BYTES
+from callfs.web.websocket.limits import ConnectionLimits
 from callfs.web.websocket.transfers import STOP_CHECK_SECONDS
 from tests.support.engine import settled, turns
 from tests.support.rawwebsocket import ALICE_KEY, LIMITS, RawWebSocket, WebSocketCase
