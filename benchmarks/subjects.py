@@ -129,7 +129,7 @@ def subjects(
         if MINIO in others and shutil.which("minio"):
             found[MINIO] = stack.enter_context(public_minio(directory / "minio", certificate))
         if SEAWEEDFS in others and shutil.which("weed"):
-            found[SEAWEEDFS] = stack.enter_context(_seaweedfs(directory / "seaweedfs"))
+            found[SEAWEEDFS] = stack.enter_context(seaweedfs(directory / "seaweedfs"))[1]
         yield found
 
 
@@ -208,8 +208,8 @@ def public_bucket(root: Subject) -> Subject:
 
 
 @contextlib.contextmanager
-def _seaweedfs(directory: Path) -> Iterator[Subject]:
-    """Run a master, a volume server and a filer in one process, and yield the filer."""
+def seaweedfs(directory: Path) -> Iterator[tuple[int, Subject]]:
+    """Run a master, a volume server and a filer in one process, and yield its ID and the filer."""
     directory.mkdir()
     ports = {f"{part}.port{kind}": free_port() for part in ("master", "volume", "filer") for kind in ("", ".grpc")}
     options = [f"-{name}={port}" for name, port in ports.items()]
@@ -220,9 +220,10 @@ def _seaweedfs(directory: Path) -> Iterator[Subject]:
             # SeaweedFS leaves these behind, and has no option for their location.
             leftover = Path(f"/tmp/seaweedfs-{part}-grpc-{ports[f'{part}.port.grpc']}.sock")
             stack.callback(leftover.unlink, missing_ok=True)
-        stack.enter_context(process("weed", "-logtostderr", "server", *options, port=ports["master.port"]))
+        weed = process("weed", "-logtostderr", "server", *options, port=ports["master.port"])
+        pid, _ = stack.enter_context(weed)
         # If the filer gets a file before the volume server has registered, it fails from then on.
         master, filer = Subject(ports["master.port"], "/dir"), Subject(ports["filer.port"], "/bucket")
         eventually(partial(master.accepts, "assign"), within_seconds=_START_TIMEOUT_SECONDS, what="a volume")
         eventually(partial(filer.accepts, "ready", bytes(1024)), what="the filer")
-        yield filer
+        yield pid, filer
