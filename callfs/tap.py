@@ -51,7 +51,7 @@ def makeService(options: Options) -> IService:
     is_process_unchanged = twistd.get("nodaemon") and all(
         twistd.get(name) == default for name, default in _PROCESS_OPTION_DEFAULTS.items()
     )
-    fork_server = prefork(loaded.config) if is_process_unchanged else None
+    fork_server = prefork(loaded.config, may_fork=bool(is_process_unchanged))
     with frozen_imports():
         from twisted.internet import reactor
 

@@ -6,6 +6,7 @@ The server process, which builds a node from the configuration, starts it and st
 ``reloading.py``          Applies a reloaded configuration in each process
 ``twistd.py``             The same service, adapted to ``twistd``
 ``node.py``               The composition root, which builds a node from its components
+``modules.py``            Imports the modules of a node, and pins those that it may need later
 ``node_jobs.py``          The background jobs, as the other layers know them
 ``settings.py``           Derives the file system's settings from the configuration
 ``storage.py``            Builds the storage backends and the clients for other nodes

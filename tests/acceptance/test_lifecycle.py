@@ -240,7 +240,7 @@ def test_configuration_warning(start_daemon: StartDaemon) -> None:
 def test_twistd(start_daemon: StartDaemon) -> None:
     """twistd callfs -c runs the same daemon."""
     twistd = (str(Path(sys.executable).parent / "twistd"), "-n", "--pidfile=", "callfs")
-    daemon = start_daemon({"server": {"workers": "auto"}}, launcher=twistd)
+    daemon = start_daemon({"server": {"workers": 2}}, launcher=twistd)
     assert imports_once(daemon)
     client = daemon.client()
     client.stored("/f", b"x")

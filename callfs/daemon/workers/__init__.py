@@ -7,7 +7,8 @@ Worker processes that serve a node's clients (``server.workers``).
 - ``client_hello``: tells whether a new connection will use HTTP/2
 - ``distribution``: balances connections across the workers
 - ``main_process``: the main process's handlers for calls from workers
-- ``fork_server``: the process from which workers are forked
+- ``fork_server``: starts the process from which workers are forked, and sends it requests
+- ``fork_server_main``: that process
 - ``worker``: the worker process
 - ``key_files``: gives a worker the certificates and host keys that the main process has loaded
 - ``channel``: the RPC channel between the main process and a worker

@@ -1,44 +1,43 @@
 """
 The fork server, the process from which workers are forked so that they start in milliseconds.
 
-The fork server has imported everything that workers need, and has no reactor, threads, locks or connections. A fork
-of it is therefore equivalent to a fresh process. It exits with the main process, and the workers exit with it.
+The fork server has no reactor, threads, locks or connections. Once it has imported everything that workers need, a
+fork of it is equivalent to a fresh process. It exits with the main process, and the workers exit with it.
 
-If possible, the main process forks the server from itself before creating any of those resources. Nothing is then
-imported twice, and all processes share the memory of the imported modules. Otherwise the server runs in a separate
-Python interpreter.
+=========  ====================================================  ==================================================
+Kind       Method                                                Used if
+=========  ====================================================  ==================================================
+Idle       A separate interpreter pins the modules, and imports  Workers run only under load. The first one takes
+           them only while there are workers.                    about half a second to start.
+Preforked  The main process forks the server before it creates   Workers always run. Nothing is imported twice, and
+           any of those resources.                               all processes share the modules' memory.
+Spawned    A separate interpreter imports the modules at once.   ``twistd`` daemonizes or changes user, or a
+                                                                 preforked server was killed.
+=========  ====================================================  ==================================================
 
-The separate interpreter is needed if ``twistd`` daemonizes or changes user, or if the fork server was killed.
+A preforked server would cost an idle node about 30 MiB, because the main process copies every shared page on which
+it changes a reference count.
 """
 
 from __future__ import annotations
 
-import ctypes
-import importlib
 import os
 import signal
 import socket
 import sys
 import threading
 from collections.abc import Sequence
-from contextlib import suppress
-from typing import Any
+from contextlib import ExitStack, suppress
 
-from callfs.config.schema import Config
+from callfs.config.schema import AUTO, Config
+from callfs.daemon.modules import REACTOR, load_modules
 from callfs.daemon.process import node_budget
-from callfs.runtime.imports import frozen_imports
-
-_REACTOR = "twisted.internet.reactor"
-_COMMON_MODULES = ("callfs.daemon.workers.worker", "twisted.internet.default", "encodings.idna")
-"""Modules that every worker needs: the worker itself, the reactor's components, and a codec that ports look up."""
+from callfs.daemon.workers import fork_server_main
+from callfs.runtime.pinned_modules import UPGRADED, is_upgraded
+from callfs.runtime.shared_memory import shared_memory
 
 _REASON_BYTES = 1024
-_MAX_DESCRIPTORS = 16
 _SEE_LOG = "the cause is in the log above"
-_PR_SET_PDEATHSIG = 1
-_STDOUT = 1
-_MAIN_PROCESS_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
-"""Signals that a terminal or supervisor sends to all processes, and that only the main process handles."""
 
 
 class ForkServer:
@@ -46,10 +45,12 @@ class ForkServer:
     The main process's handle on the fork server.
 
     :param modules: the modules to import in addition to those that every worker needs.
+    :param starts_idle: whether the server imports the modules only while there are workers.
     """
 
-    def __init__(self, modules: Sequence[str]) -> None:
+    def __init__(self, modules: Sequence[str], starts_idle: bool = False) -> None:
         self._modules = modules
+        self._starts_idle = starts_idle
         self._control: socket.socket
         self._pid = 0
 
@@ -66,7 +67,7 @@ class ForkServer:
             if self._pid == 0:
                 try:
                     control.close()
-                    _serve(server_end)
+                    fork_server_main.serve(server_end)
                 except BaseException:
                     sys.excepthook(*sys.exc_info())
                 finally:
@@ -77,14 +78,24 @@ class ForkServer:
         """
         Spawn the server unless it is running. It can be sent requests while it is still importing modules.
 
-        :raises OSError: the process cannot be created.
+        :raises OSError: the process cannot be created, or it would run another version of CallFS.
         """
         if self._pid:
             return
-        control, server_end = socket.socketpair(type=socket.SOCK_SEQPACKET)
-        with server_end:
-            server_end.set_inheritable(True)
-            command = [sys.executable, "-P", "-m", __name__, str(server_end.fileno()), *self._modules]
+        if is_upgraded():
+            raise OSError(UPGRADED)
+        with ExitStack() as stack:
+            manifest = fork_server_main.NO_MANIFEST
+            if self._starts_idle:
+                content = fork_server_main.manifest()
+                file = stack.enter_context(open(shared_memory("modules", len(content)), "wb", buffering=0))
+                os.pwrite(file.fileno(), content, 0)
+                os.set_inheritable(file.fileno(), True)
+                manifest = str(file.fileno())
+            control, server_end = socket.socketpair(type=socket.SOCK_SEQPACKET)
+            stack.enter_context(server_end).set_inheritable(True)
+            arguments = str(server_end.fileno()), manifest, *self._modules
+            command = [sys.executable, "-P", "-m", fork_server_main.__name__, *arguments]
             environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
             try:
                 self._pid = os.posix_spawn(sys.executable, command, environment)
@@ -173,6 +184,7 @@ def extra_modules(config: Config) -> Sequence[str]:
     return [
         *(["callfs.metadata.raft.shared_store"] if config.raft_metadata else []),
         *([f"callfs.metadata.{store}.store"] if store in ("postgres", "redis") else []),
+        *(["callfs.locks.redis.service"] if config.dlm.type == "redis" else []),
         *(["callfs.backends.s3.backend"] if config.backend.s3_bucket_name is not None else []),
         *(["callfs.web.server.http3.endpoint"] if config.server.enable_quic else []),
         *(["callfs.daemon.s3_api"] if config.s3.listen_addr else []),
@@ -180,87 +192,31 @@ def extra_modules(config: Config) -> Sequence[str]:
     ]
 
 
-def prefork(config: Config) -> ForkServer | None:
+def prefork(config: Config, may_fork: bool = True) -> ForkServer | None:
     """
-    Import the workers' modules and fork the fork server from this process.
+    Load the node's modules, and fork the fork server from this process if that is the best kind.
 
-    :return: the server, or ``None`` if none is needed or if it must run in a separate interpreter.
+    :param may_fork: false if this process will still daemonize, or change its user or directory.
+    :return: the server, which may not be running yet, or ``None`` if the node has no workers.
     """
-    can_fork = _REACTOR not in sys.modules and threading.active_count() == 1
-    if not can_fork or node_budget(config).workers == 1:
-        return None
     modules = extra_modules(config)
-    _import_all(modules)
-    server = ForkServer(modules)
-    # On failure, startup tries again once the log is available to report the error.
-    with suppress(OSError):
-        server.fork()
+    # Only the main process orders certificates. The libraries read their metadata, so pinning is not enough.
+    load_modules([*modules, *(["callfs.daemon.tls.acme_order"] if config.server.acme_domains else [])])
+    if node_budget(config).workers == 1:
+        return None
+    starts_idle = _can_start_idle(config)
+    server = ForkServer(modules, starts_idle)
+    if may_fork and not starts_idle and REACTOR not in sys.modules and threading.active_count() == 1:
+        # On failure, startup tries again once the log is available to report the error.
+        with suppress(OSError):
+            server.fork()
     return server
 
 
-class _LazyReactor:
-    """
-    A stand-in for the reactor in modules that import it before one is installed, as Klein does without using it.
-
-    Once the process has a reactor, the stand-in delegates to it.
-    """
-
-    def callLater(self, *args: Any, **kwargs: Any) -> Any:
-        """Delegate to the reactor. txredisapi binds this method at import time."""
-        return self.__getattr__("callLater")(*args, **kwargs)
-
-    def __getattr__(self, name: str) -> Any:
-        reactor: Any = sys.modules.get(_REACTOR)
-        if reactor is None or reactor is self:
-            raise AttributeError(f"the reactor attribute {name} was accessed at import time")
-        return getattr(reactor, name)
-
-
-def _import_all(modules: Sequence[str]) -> None:
-    lazy_reactor: Any = _LazyReactor()
-    sys.modules[_REACTOR] = lazy_reactor
-    package = vars(importlib.import_module("twisted.internet"))
-    package["reactor"] = lazy_reactor
-    with frozen_imports():
-        for module in (*_COMMON_MODULES, *modules):
-            importlib.import_module(module)
-    del sys.modules[_REACTOR], package["reactor"]
-
-
-def _serve(control: socket.socket) -> None:
-    """Run the fork server's loop. In each forked child, run a worker."""
-    for number in _MAIN_PROCESS_SIGNALS:
-        signal.signal(number, signal.SIG_IGN)
-    server = os.getpid()
-    signal.signal(signal.SIGCHLD, signal.SIG_IGN)
-    while True:
-        request, descriptors, _, _ = socket.recv_fds(control, 1, _MAX_DESCRIPTORS)
-        if not request:
-            os._exit(0)
-        try:
-            if os.fork() == 0:
-                break
-        except OSError as error:
-            with suppress(OSError):
-                control.send(str(error).encode(), socket.MSG_DONTWAIT)
-        for descriptor in descriptors:
-            os.close(descriptor)
-    control.close()
-    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-    ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
-    if os.getppid() == server:
-        log, channel, clients, *shared = descriptors
-        os.dup2(log, _STDOUT)
-        os.close(log)
-        importlib.import_module("callfs.daemon.workers.worker").run_worker(channel, clients, shared)
-    os._exit(0)
-
-
-def main(control: int, modules: Sequence[str]) -> None:
-    """Run the fork server in a separate Python interpreter."""
-    _import_all(modules)
-    _serve(socket.socket(fileno=control))
-
-
-if __name__ == "__main__":
-    main(int(sys.argv[1]), sys.argv[2:])
+def _can_start_idle(config: Config) -> bool:
+    """Return whether the node rests without workers, and their modules can be imported from pinned files alone."""
+    # Importing the PostgreSQL driver reads its package metadata, and importing the Redis store reads Lua scripts.
+    reads_files = config.metadata_store.type in ("postgres", "redis") or config.dlm.type == "redis"
+    # HTTP/3 always has a worker, and every SFTP session would wait for one.
+    needs_workers = config.server.workers != AUTO or config.server.enable_quic or config.sftp.listen_addr
+    return not needs_workers and not reads_files

@@ -17,6 +17,8 @@ from dataclasses import dataclass
 from functools import cache, cached_property
 from pathlib import Path
 
+from callfs.runtime import pinned_files
+
 INDEX_FILE = "index.html"
 NAMES_STYLE = "common/short-names.css"
 _ENTRY_MODULE = "app.js"
@@ -126,7 +128,7 @@ def _index_page(files: Mapping[str, PageFile]) -> PageFile:
 def _read(directory: str) -> Mapping[str, PageFile]:
     root = Path(__file__).parent / directory
     return {
-        path.relative_to(root).as_posix(): PageFile(path.read_bytes(), _CONTENT_TYPES[path.suffix])
-        for path in root.glob("**/*.*")
+        path.relative_to(root).as_posix(): PageFile(pinned_files.read(str(path)), _CONTENT_TYPES[path.suffix])
+        for path in map(Path, pinned_files.files_below(str(root)))
         if path.suffix in _CONTENT_TYPES
     }
