@@ -46,14 +46,16 @@ def is_upgraded() -> bool:
 
 
 def imported_modules() -> dict[str, str]:
-    """Return the paths of the modules that this process has imported from files, by name."""
+    """Return the paths of this process's modules by name. That of a namespace package is its directory."""
     paths = {}
-    for module in list(sys.modules.values()):
-        match getattr(module, "__dict__", {}).get("__spec__"):
-            case ModuleSpec(has_location=True, origin=str(path), name=name):
-                paths[name] = path
-            case ModuleSpec(origin=None, submodule_search_locations=locations, name=name) if locations:
-                paths[name] = next(iter(locations))  # a namespace package
+    for name, module in list(sys.modules.items()):
+        path = getattr(module, "__file__", None) or next(iter(getattr(module, "__path__", ())), None)
+        locations = None if path else getattr(sys.modules.get(name.rpartition(".")[0]), "__path__", None)
+        # Some modules, such as klein.resource, replace themselves with another object.
+        if locations and (spec := PathFinder.find_spec(name, locations)):
+            path = spec.origin
+        if isinstance(path, str):
+            paths[name] = path
     return paths
 
 

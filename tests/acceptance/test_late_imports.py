@@ -57,7 +57,7 @@ def test_a_default_node_imports_no_unused_package(tmp_path):
         command = sys.executable, "-c", LISTS_MODULES, "serve", str(node.directory)
         environment = child_environment(node.environment)
         node.process = begin(command, stdout=log.fileno(), stderr=log.fileno(), environment=environment, fresh=True)
-        eventually(lambda: "CallFS is running" in node.log_text(), within_seconds=60, what="the announcement")
+        eventually(lambda: "CallFS is running" in node.log_text(), within_seconds=30, what="the announcement")
         assert node.terminate() == 0
         modules = set(node.log_text().partition("modules:")[2].split())
     assert "callfs.daemon.s3_api" in modules
@@ -80,13 +80,13 @@ class Installation:
                 if entry.name not in ("callfs", "twisted", "site-packages") and entry.suffix != ".pth":
                     (target / entry.name).symlink_to(entry)
         package = Path(callfs.__file__).parent
-        # twistd writes a cache into the directory of its plugins, so they need their own.
         for source, option in ((package, "-a"), (links[self._packages] / "twisted", "-as")):
             subprocess.run(["cp", option, source, self._packages], check=True)
+        # twistd imports all plugins, such as Autobahn's, unless its cache is current.
         plugins = self._packages / "twisted/plugins"
-        for name in ("dropin.cache", *os.listdir(package.parent / "twisted/plugins")):
-            if not (plugins / name).is_dir():
-                (plugins / name).unlink(missing_ok=True)
+        (plugins / "dropin.cache").unlink(missing_ok=True)
+        for plugin in (*plugins.glob("autobahn_*.py"), *plugins.glob("callfs*.py")):
+            plugin.unlink()
         for plugin in (package.parent / "twisted/plugins").glob("*.py"):
             shutil.copy(plugin, plugins)
         self.python = os.path.realpath(sys.executable)
