@@ -71,7 +71,7 @@ def pin_modules(paths: Mapping[str, str]) -> None:
 
 def pin_packages(names: Iterable[str]) -> None:
     """Pin all modules and data files of those packages and single modules that are installed and not yet pinned."""
-    paths = {}
+    paths: dict[str, str] = {}
     for name in names:
         spec = None if name in _packages else _find_installed(name)
         _packages.add(name)

@@ -86,7 +86,7 @@ def register(router: Klein, entry: Route) -> None:
 
     # Klein.route always creates a plain Rule. Klein splits the path after this many segments, which no route uses.
     endpoint.segment_count = 0  # type: ignore[attr-defined]
-    router.endpoints[entry.name] = endpoint  # type: ignore[assignment]
+    router.endpoints[entry.name] = endpoint
     url_map = router.url_map
     url_map.converters = {**url_map.converters, "rawpath": _RawPath, "rawsegment": _RawSegment}
     url_map.merge_slashes = False
