@@ -126,6 +126,7 @@ def provider():
         yield provider
 
 
+@pytest.mark.tools
 def test_features_are_first_used_after_an_upgrade(start_daemon, provider, tmp_path):
     """The standard library disappears too, as in https://github.com/saltstack/salt/issues/69807."""
     installation = Installation(tmp_path / "installation")
