@@ -73,8 +73,17 @@ READS_FILES = ("callfs.config.files", "callfs.config.references")
 USES_TWISTED = ("callfs.web.klein_adapter", "callfs.auth.attempts", "callfs.auth.passwords")
 """Modules in pure folders that need Deferreds or a logger, and are pure otherwise."""
 
-FRONT_END_IMPORTS = {"Filesystem", "Session", "OpenFile", "Listing", "LinkUse", "SingleWrite", "Handle"}
-"""All that front ends import besides values: the entry point, the session, and the handles that they return."""
+FRONT_END_IMPORTS = {
+    "Filesystem",
+    "CachedReads",
+    "Session",
+    "OpenFile",
+    "Listing",
+    "LinkUse",
+    "SingleWrite",
+    "Handle",
+}
+"""All that front ends import besides values: the entry points, the session, and the handles that they return."""
 
 COMMANDS_THAT_BUILD_A_NODE = (
     "callfs.cli.server",

@@ -33,6 +33,7 @@ from callfs.web.front_end import RestFrontEnd
 from callfs.web.internal.enrollment import EnrollmentResource
 from callfs.web.login.front_end import PasswordFrontEnd
 from callfs.web.rest.files.short_reads import FileReader
+from callfs.web.rest.files.short_token_reads import TokenReader
 from callfs.web.rest.system import (
     PublicMetricsResource,
     ReadinessCheck,
@@ -43,7 +44,6 @@ from callfs.web.server.http.front_end import FrontEnd, FrontEnds
 from callfs.web.server.http.short_path import ShortPath
 from callfs.web.server.site import CallFSSite
 from callfs.web.tokens.front_end import TokenFrontEnd
-from callfs.web.tokens.short_reads import TokenReader
 from callfs.web.tus.front_end import TusFrontEnd
 from callfs.web.webdav.front_end import WebdavFrontEnd
 from callfs.web.websocket.front_end import WebSocketFrontEnd

@@ -3,7 +3,7 @@ Routes for the tree: ``/v1/files``, ``/v1/directories``, ``/v1/search`` and ``/v
 
 - ``resource``: ``/v1/files``, which reads, writes, moves and deletes
 - ``download``: preconditions, ranges and headers of a download
-- ``short_reads``: the short path for downloads
+- ``short_reads``, ``short_token_reads``: the short path for downloads with a key or a token
 - ``thumbnail``: thumbnails of images
 - ``patch``: the JSON body of a PATCH request
 - ``readers``: the preview of who gains and who loses access

@@ -12,15 +12,11 @@ process reads no further request before it has counted the batch.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
 
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
-from callfs.web.server.http.short_path import MAX_BATCH, ShortPath
-
-if TYPE_CHECKING:
-    from callfs.web.server.http.exchange import Exchange
+from callfs.web.server.http.short_path import MAX_BATCH, Candidate, ShortPath
 
 MAX_PENDING_RESPONSES = 16
 """The maximum number of queued responses, so that a long iteration does not delay its first response."""
@@ -39,7 +35,7 @@ class RequestBatcher:
         self._reactor = reactor
         self._short_path = short_path
         self._starts: list[Step] = []
-        self._reads: list[Exchange] = []
+        self._reads: list[Candidate] = []
         self._reports: list[Report] = []
         self._responses: list[Step] = []
         self._counts: list[Step] = []
@@ -52,7 +48,7 @@ class RequestBatcher:
         if not self._is_scheduled:
             self._schedule()
 
-    def read(self, exchange: Exchange, connection: int | None = None) -> None:
+    def read(self, exchange: Candidate, connection: int | None = None) -> None:
         """
         Offer a request to the short path after this iteration's reads, and start it if that declines.
 

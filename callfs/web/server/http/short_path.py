@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 import msgspec
 from twisted.logger import Logger
@@ -29,9 +29,6 @@ from callfs.paths import IS_STRICT
 from callfs.telemetry.metrics import Metrics
 from callfs.web.messages import Response
 from callfs.web.server.http.front_end import FrontEnd, Incoming
-
-if TYPE_CHECKING:
-    from callfs.web.server.http.exchange import Exchange
 
 MAX_BATCH = 32
 """The most requests that share the steps. More would delay the first response, and hold more content in memory."""
@@ -77,7 +74,20 @@ class Read(msgspec.Struct, frozen=True):
     request: Any
 
 
-_Answer = tuple["Exchange", Read, CachedFile, Response]
+class Candidate(Incoming, Protocol):
+    """The interface that the short path needs from an exchange that has not started."""
+
+    front_end: FrontEnd
+    is_disconnected: bool
+
+    def answer(self, principal: Principal, route: str, response: Response) -> None:
+        """Complete the request with a response."""
+
+    def start(self) -> None:
+        """Start the request on the ordinary path."""
+
+
+_Answer = tuple[Candidate, Read, CachedFile, Response]
 
 
 class Reader(Protocol):
@@ -103,8 +113,8 @@ class ShortPath:
         self._metrics = metrics
 
     def serve(
-        self, exchanges: Sequence[Exchange], afterwards: Callable[[Callable[[], None]], None]
-    ) -> list[Exchange]:
+        self, exchanges: Sequence[Candidate], afterwards: Callable[[Callable[[], None]], None]
+    ) -> list[Candidate]:
         """
         Answer at most :data:`MAX_BATCH` requests, and return those that the caller must start instead.
 
@@ -125,7 +135,7 @@ class ShortPath:
         for _, _, file, _ in answers:
             self.files.count(file)
 
-    def _prepare(self, exchanges: Sequence[Exchange]) -> tuple[list[_Answer], list[Exchange]]:
+    def _prepare(self, exchanges: Sequence[Candidate]) -> tuple[list[_Answer], list[Candidate]]:
         recognized, principals, paths, answers, declined = [], [], [], [], []
         reset = IS_STRICT.set(True)  # whether ".." is allowed is left to the ordinary path
         try:
