@@ -376,6 +376,12 @@ def test_a_change_applies_to_the_next_read(node):
     assert node.send(request).status == 404
 
 
+def test_a_response_that_needs_memory_is_declined(node):
+    node.alice.write("/pub/one-chunk", bytes(256 * 1024))
+    eventually(lambda: node.is_short(node.with_key("alice", "/pub/one-chunk")), what="a short read")
+    assert not node.is_short(node.with_key("alice", "/pub/one-chunk", {"Range": "bytes=0-9,10-"}))
+
+
 def test_a_signed_url_cannot_bring_in_an_option(node):
     url = node.presigners["alice"].generate_presigned_url(
         "get_object", {"Bucket": "pub", "Key": "inline.txt", "ExpectedBucketOwner": "somebody"}

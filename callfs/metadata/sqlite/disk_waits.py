@@ -32,7 +32,9 @@ _FURTHER_LOOKUP_SECONDS = 0.0005
 """The time that each further lookup of a batch may add. It covers a few reads from a solid-state disk."""
 _STALLED_SECONDS = 0.5
 """A query this slow has waited for the disk, even if its file system does not count reads."""
-_DISTRUST_SECONDS = 60.0
+_DISTRUST_FACTOR = 250
+"""Queries go to a thread for this multiple of a wait: 2.5 s after a seek, and 1 s after a hiccup of a fast disk."""
+_MAX_DISTRUST_SECONDS = 60.0
 _RECOUNT_SECONDS = 0.02
 _SPARE_PER_SECOND = 50
 """The rate at which queries go to a thread without a sign of a slow disk. They cost about 0.5% of a core."""
@@ -41,7 +43,7 @@ _MAX_SPARE_SECONDS = 10.0
 _MAX_BUSY_SECONDS = 0.1
 """The time for which queries stay on the reactor thread after many batches."""
 _AWAKE_SECONDS = 30.0
-"""How long the disk is certainly awake after the database was opened."""
+"""How long the disk is certainly awake after the start of the node."""
 
 
 class DiskWaits:
@@ -50,12 +52,15 @@ class DiskWaits:
 
     :param is_rotating: whether the database is known to be on a hard disk.
     :param seconds: that clock.
+    :param is_awake: whether the node is starting, and will thus write to the disk.
     """
 
-    def __init__(self, is_rotating: bool, now: float, seconds: Callable[[], float] = time.monotonic) -> None:
+    def __init__(
+        self, is_rotating: bool, now: float, seconds: Callable[[], float] = time.monotonic, is_awake: bool = True
+    ) -> None:
         self._seconds = seconds
         self._slow_until = math.inf if is_rotating else -math.inf
-        self._spare_from = now + _AWAKE_SECONDS
+        self._spare_from = now + _AWAKE_SECONDS if is_awake else now
 
     def are_likely(self, now: float) -> bool:
         """Return whether the next query must go to a thread."""
@@ -68,14 +73,16 @@ class DiskWaits:
 
     def admit_batch(self, now: float, count: int, is_resident: Callable[[], bool]) -> bool:
         """
-        Return whether some lookups may run on the reactor thread. If so, they use up the allowance for threads.
+        Return whether some lookups may run on the reactor thread.
 
         :param is_resident: returns whether the whole database is in memory.
         """
-        if now < self._slow_until or (now >= self._spare_from and not is_resident()):
+        is_quiet = now >= self._spare_from
+        if now < self._slow_until or (is_quiet and not is_resident()):
             return False
-        if self._spare_from < (latest := now + _MAX_BUSY_SECONDS):
-            used = max(self._spare_from, now - _MAX_SPARE_SECONDS) + count / _SPARE_PER_SECOND
+        # A proof replaces a handoff. Lookups that arrive together show that there are many, which one does not.
+        if (charged := count if is_quiet else count - 1) and self._spare_from < (latest := now + _MAX_BUSY_SECONDS):
+            used = max(self._spare_from, now - _MAX_SPARE_SECONDS) + charged / _SPARE_PER_SECOND
             self._spare_from = min(used, latest)
         return True
 
@@ -91,7 +98,8 @@ class DiskWaits:
         seconds = self._seconds() - now
         limit_seconds = _SLOW_SECONDS + (count - 1) * _FURTHER_LOOKUP_SECONDS
         if seconds > limit_seconds and (_has_read_from_disk() or seconds > _STALLED_SECONDS):
-            self._slow_until = max(self._slow_until, now + seconds + _DISTRUST_SECONDS)
+            distrust_seconds = min(_DISTRUST_FACTOR * seconds, _MAX_DISTRUST_SECONDS)
+            self._slow_until = max(self._slow_until, now + seconds + distrust_seconds)
         return result
 
 

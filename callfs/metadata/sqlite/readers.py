@@ -135,7 +135,7 @@ class Readers:
             return None
         try:
             return lookups.waits.run(now, query, self._inline, args, count)
-        except sqlite3.Error:
+        except (sqlite3.Error, ValueError):  # the latter is a row that cannot be decoded
             return None  # the ordinary query will meet the error again, and report it
 
     def page(self, limit: int, query: Query[Sequence[T]], *args: Any) -> Deferred[Sequence[T]]:

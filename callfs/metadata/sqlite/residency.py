@@ -1,5 +1,7 @@
 """
-Proves that a small database is wholly in the page cache, so that no query can wait for its disk.
+Proves that a small database is wholly in the page cache, so that a query need not read from its disk.
+
+The index of the write-ahead log is not examined. Every query uses it, so the kernel evicts it last.
 
 The files are mapped only for ``mincore``, and never read. Python's ``mmap`` is not used: it keeps a descriptor, and
 closing any descriptor of a database releases the locks that SQLite holds on it in this process.

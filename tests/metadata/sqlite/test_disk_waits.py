@@ -47,6 +47,24 @@ def test_a_batch_needs_a_busy_disk_or_a_database_in_memory():
     assert not waits.admit_batch(110.4, 32, lambda: False)
 
 
+def test_single_lookups_leave_the_allowance_to_the_threads():
+    waits, declined = DiskWaits(False, 0, is_awake=False), 0
+    for now in (number / 100 for number in range(1000)):
+        if not waits.admit_batch(now, 1, lambda: False):
+            waits.note_handoff(now)
+            declined += 1
+    assert 495 <= declined <= 505
+
+
+def test_a_brief_wait_starts_brief_distrust(monkeypatch):
+    monkeypatch.setattr(disk_waits, "_has_read_from_disk", lambda: True)
+    waits = DiskWaits(False, 0, iter((1.01, 5.01)).__next__)
+    waits.run(1, lambda _: None, None, ())
+    assert (waits.are_likely(3), waits.are_likely(4)) == (True, False)
+    waits.run(5, lambda _: None, None, (), count=32)
+    assert not waits.are_likely(5.02)
+
+
 def test_a_file_is_resident_only_if_all_its_pages_are(tmp_path):
     path = tmp_path / "file"
     assert not MappedFile(path).is_resident()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Mapping
 from functools import partial
 from types import MappingProxyType
-from typing import Protocol, TypeVar, cast
+from typing import Protocol, TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
@@ -149,18 +149,18 @@ class Exchange:
         self.route, self.user, self.audit.key_id = route, principal.user, principal.key_id
         if principal.token is not None:
             self.audit.sub = principal.token.sub
-        if tracing.TRACE_HEADER in self.head.headers:
-            origin = tracing.Origin(self.request_id, self.user, tracing.parse_trace(self.head.headers))
-            self._trace_id = origin.trace_id
-        self._report_if_slow()
-        if not isinstance(response.body, bytes) or len(response.body) > SMALL_BODY_BYTES:
-            self._task = Task(self._complete(response), self._task_done)  # this may have to wait for the client
-            return
         try:
+            if tracing.TRACE_HEADER in self.head.headers:
+                origin = tracing.Origin(self.request_id, self.user, tracing.parse_trace(self.head.headers))
+                self._trace_id = origin.trace_id
+            self._report_if_slow()
+            if not isinstance(body := response.body, bytes) or len(body) > SMALL_BODY_BYTES:
+                self._task = Task(self._complete(response), self._task_done)  # this may wait for the client
+                return
             response = self.front_end.finish(self, response)
             self._status = response.status
             try:
-                self._transport.begin(self._head_of(response), cast(bytes, response.body))
+                self._transport.begin(self._head_of(response), body)
                 self._transport.end()
             except Exception as error:
                 self._delivery_failed(error)

@@ -29,6 +29,7 @@ from callfs.paths import IS_STRICT
 from callfs.telemetry.metrics import Metrics
 from callfs.web.messages import Response
 from callfs.web.server.http.front_end import FrontEnd, Incoming
+from callfs.web.server.http.response_body import memory_cost
 
 MAX_BATCH = 32
 """The most requests that share the steps. More would delay the first response, and hold more content in memory."""
@@ -160,7 +161,8 @@ class ShortPath:
                 response = None if file is None else reader.respond(read, file)
             except CallFSError:
                 response = None
-            if file is None or response is None:
+            # Overlapping ranges can make a response so large that it has to wait for memory.
+            if file is None or response is None or (response.status == 206 and memory_cost(response)):
                 declined.append(exchange)
             else:
                 answers.append((exchange, read, file, response))
