@@ -1,4 +1,4 @@
-"""Compares requests for 1 KiB files with nginx, MinIO and SeaweedFS."""
+"""Compares requests for 1 KiB files with nginx, MinIO and SeaweedFS, and PUTs also with the last release."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from benchmarks.clients import CONNECTIONS, UnexpectedResponse
 from benchmarks.figures import Figure, Scale
 from benchmarks.subjects import MINIO, SEAWEEDFS, Subject, side_by_side, subjects
 from benchmarks.wrk import get_rate, put_rate
+from tests.support.releases import PREVIOUS_RELEASE
 
 _SIZE = 1024
 _NOT_INLINE_SIZE = 64 * 1024
@@ -71,7 +72,7 @@ def measure_puts(directory: Path, scale: Scale) -> Iterator[Figure]:
     def put(subject: Subject, size: int, connections: int) -> float:
         return put_rate(subject, f"{next(rounds)}", size, scale.seconds, connections)
 
-    with subjects(directory / "servers", (MINIO, SEAWEEDFS)) as servers:
+    with subjects(directory / "servers", (PREVIOUS_RELEASE, MINIO, SEAWEEDFS)) as servers:
         for size, connections in ((_SIZE, CONNECTIONS), (_SIZE, 1), (_NOT_INLINE_SIZE, 1)):
             measures = {name: partial(put, server, size, connections) for name, server in servers.items()}
             measures[_LOOP] = partial(_create_and_fsync, directory / "loop", size, scale.seconds)

@@ -27,7 +27,7 @@ import msgspec
 
 from callfs import paths
 from callfs.errors import PermissionDenied
-from callfs.grants import settings_of
+from callfs.grants import ACCESS_ATTRIBUTE, settings_of
 from callfs.model import DIRECTORY_MODE, Inode, InodeType, Level, Principal
 from callfs.publishing import PUBLISHED_ATTRIBUTE, publication_of
 
@@ -75,7 +75,7 @@ class Access(msgspec.Struct, frozen=True):
             on_parent = granted
             if not inode.mode & OTHERS_MAY_READ and inode.owner != user and enforces_mode:
                 is_reachable, granted = False, _NONE
-            if inode.headers:
+            if inode.headers and (not user or ACCESS_ATTRIBUTE in inode.headers):
                 settings = settings_of(inode)
                 if not user and PUBLISHED_ATTRIBUTE in inode.headers:
                     publication = publication_of(inode)

@@ -146,6 +146,8 @@ class Users:
     def cached_credential(self, key_id: str) -> Credential | None:
         """Return the result of :meth:`credential` if it is cached, and otherwise ``None``."""
         found = self._credentials.get(key_id) if self._seconds() < self._trusted_until else None
+        if found is not None and found.key.expires_at is None:
+            return found  # reading the clock would be the costliest step
         return None if found is None or found.key.is_expired(self._now()) else found
 
     def has_seen(self, key_id: str) -> bool:

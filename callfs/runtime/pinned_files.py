@@ -72,6 +72,8 @@ def read(path: str) -> bytes:
             return file.read()
     address, pinned = _pinned[path]
     inode, size, _ = pinned
+    if not size:
+        return b""  # an empty file has no mapping, so another file can have its inode number by now
     present = signature(path)
     if present is not None and present != pinned and present[0] == inode:
         # The mapping shows the new content, and reading it beyond the new end would raise SIGBUS.

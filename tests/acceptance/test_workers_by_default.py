@@ -186,7 +186,8 @@ def test_a_late_worker_has_the_keys_of_the_main_process(start, tmp_path):
     node.signal(signal.SIGHUP)
     eventually(lambda: events(node, "reloaded"), what="the reload")
     node.key_path.write_text("half written")
-    node.write_config({"limits": {"download_burst": 77}})
+    moved = node.key_path.rename(tmp_path / "moved.key")
+    node.write_config({"limits": {"download_burst": 77}, "server": {"key_file": str(moved)}})
     node.signal(signal.SIGHUP)
     eventually(lambda: len(events(node, "reloaded")) == 2, what="the reload that keeps the certificate")
     host_key.unlink()
@@ -199,6 +200,18 @@ def test_a_late_worker_has_the_keys_of_the_main_process(start, tmp_path):
     assert [has_client(node, worker) for worker in workers(node)] == [True]
     for client in clients:
         client.close()
+
+
+def test_a_late_worker_refuses_another_database(start):
+    node = start(settings=NO_ROOM | {"metrics": {"listen_addr": ""}}, start=False)
+    node.launch()
+    eventually(lambda: events(node, "ready"), what="the start")  # a request would start a worker
+    node.database.rename(node.folder / "moved")
+    with contextlib.closing(node.client()) as client:
+        assert client.get(client.stored("/written")).status == 200
+    assert events(node, "workers_unavailable")
+    assert "was moved or replaced" in node.log_text()
+    assert not node.database.exists()
 
 
 def test_killed_workers_and_their_fork_server(start):

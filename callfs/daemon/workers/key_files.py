@@ -19,6 +19,8 @@ from callfs.daemon.tls.server_tls import Credentials
 from callfs.errors import StartupError
 from callfs.runtime.shared_memory import shared_memory
 
+_HOST_KEYS = -1
+
 
 class KeyFiles:
     """
@@ -29,36 +31,42 @@ class KeyFiles:
 
     def __init__(self, config: Config) -> None:
         self.content: dict[Path, bytes] = {}
-        for paths in (*_reloadable(config), config.sftp.host_key_files):
+        self._groups: dict[int, list[bytes]] = {}
+        for group, paths in (*_reloadable(config).items(), (_HOST_KEYS, config.sftp.host_key_files)):
             with suppress(OSError):
-                self.content |= _read(paths)
+                self._groups[group] = _read(paths)
+                self.content |= zip(paths, self._groups[group], strict=True)
 
     def reload(self, config: Config) -> None:
         """Copy the files that a reload applies. Like the main process, keep the old content of unusable ones."""
-        for paths in _reloadable(config):
+        for group, paths in _reloadable(config).items():
             with suppress(OSError, StartupError):
                 if len(paths) == 1:
                     read_certificates(paths[0])
                 else:
                     Credentials(paths[0], paths[1], ())
-                self.content |= _read(paths)
+                self._groups[group] = _read(paths)
+            if group in self._groups:  # the paths can be new even if their files are unusable
+                self.content |= zip(paths, self._groups[group], strict=True)
 
 
-def _reloadable(config: Config) -> Iterator[Sequence[Path]]:
-    """Yield the files that are loaded together: a certificate and its key, or a list of CAs."""
+def _reloadable(config: Config) -> dict[int, Sequence[Path]]:
+    """Return the files that are loaded together, by a fixed number: a certificate and its key, or a list of CAs."""
     server, raft = config.server, config.raft
     groups = (
         (server.cert_file, server.key_file),
         (raft.tls_cert_file, raft.tls_key_file),
         (config.backend.internal_proxy_ca_file,),
     )
-    for group in groups:
-        if len(paths := [path for path in group if path is not None]) == len(group):
-            yield paths
+    return {
+        number: paths
+        for number, group in enumerate(groups)
+        if len(paths := [path for path in group if path is not None]) == len(group)
+    }
 
 
-def _read(paths: Sequence[Path]) -> dict[Path, bytes]:
-    return {path: path.read_bytes() for path in paths}
+def _read(paths: Sequence[Path]) -> list[bytes]:
+    return [path.read_bytes() for path in paths]
 
 
 @contextmanager

@@ -131,6 +131,7 @@ class WorkerProcessModel(ProcessModel):
             observer=metrics,
             submit=_reject_command if self.commands is None else self.commands.submit,
             on_corruption=lambda: self._channel.notify("damaged"),
+            opened=self._shared.opened,
         )
 
     def locks(self) -> ILockService | None:

@@ -60,7 +60,7 @@ class DiskWaits:
     ) -> None:
         self._seconds = seconds
         self._slow_until = math.inf if is_rotating else -math.inf
-        self._spare_from = now + _AWAKE_SECONDS if is_awake else now
+        self._spare_from = now + _AWAKE_SECONDS if is_awake else now - _MAX_SPARE_SECONDS
 
     def are_likely(self, now: float) -> bool:
         """Return whether the next query must go to a thread."""

@@ -64,6 +64,7 @@ class SqliteStore(StoreReads):
     :param observer: receives metrics on commits and errors.
     :param failpoint: called on the writer thread with the name of each commit step: ``metadata.before_commit`` and
         ``metadata.after_commit``. An upgrade also calls it with ``metadata.activating``.
+    :ivar opened: the device and inode number of the database file.
     """
 
     queries = queries
@@ -84,6 +85,7 @@ class SqliteStore(StoreReads):
         failpoint: Failpoint = no_failpoint,
     ) -> None:
         self.store_id = ""
+        self.opened: tuple[int, int] | None = None
         self.was_empty = False
         self._reactor = reactor
         self._pool = pool
@@ -190,6 +192,7 @@ class SqliteStore(StoreReads):
 
     def _open_database(self, importing: bool, expected_id: str | None) -> sqlite3.Connection | None:
         self._file.prepare(self._token_bytes, expected_id)
+        self.opened = self._identify_file()
         self._map("")
         connection = self._file.reader(may_wait=True)
         try:
@@ -205,6 +208,13 @@ class SqliteStore(StoreReads):
         if not is_current:
             self._activate()
         return self._file.writer(_WRITER_BUSY_SECONDS)
+
+    def _identify_file(self) -> tuple[int, int] | None:
+        try:
+            status = os.stat(self._file.path)
+        except OSError:
+            return None
+        return status.st_dev, status.st_ino
 
     def _activate(self) -> None:
         with closing(self._file.writer(self._op_timeout_seconds)) as connection:

@@ -49,11 +49,11 @@ def test_a_batch_needs_a_busy_disk_or_a_database_in_memory():
 
 def test_single_lookups_leave_the_allowance_to_the_threads():
     waits, declined = DiskWaits(False, 0, is_awake=False), 0
-    for now in (number / 100 for number in range(1000)):
+    for now in (number / 100 for number in range(2000)):
         if not waits.admit_batch(now, 1, lambda: False):
             waits.note_handoff(now)
             declined += 1
-    assert 495 <= declined <= 505
+    assert 1495 <= declined <= 1505
 
 
 def test_a_brief_wait_starts_brief_distrust(monkeypatch):

@@ -12,6 +12,7 @@ from callfs.web.messages import Request, Response
 from callfs.web.rest.files import download
 from callfs.web.rest.files.resource import PATTERN, READ_PARAMETERS
 from callfs.web.rest.files.thumbnail import ThumbnailRead, Via, is_thumbnail_request
+from callfs.web.semantics import conditional
 from callfs.web.server.http.front_end import Incoming
 from callfs.web.server.http.short_path import Read
 
@@ -42,12 +43,14 @@ class FileReader:
         """Respond like :meth:`callfs.web.rest.files.resource.FileResource.read`."""
         request: Request = read.request
         inode, instance_id, disposition = file.inode, self._filesystem.instance_id, download.disposition_of(request)
-        if is_thumbnail_request(request):
+        if request.parameters and is_thumbnail_request(request):
             return ThumbnailRead(self._filesystem, request, inode, Via.CREDENTIALS, disposition).cached_response()
         if request.method == "HEAD":
             return download.head_response(request, inode, instance_id, disposition=disposition)
-        if (response := download.not_modified_response(request, inode, disposition=disposition)) is not None:
-            return response
+        if conditional.is_conditional(request.headers):
+            response = download.not_modified_response(request, inode, disposition=disposition)
+            if response is not None:
+                return response
         opened = self._files.open(file)
         if opened is None:
             return None

@@ -373,7 +373,8 @@ class Channel(ResponseWriter):
     def _next_request(self) -> None:
         self._state = _HEAD
         self._read_timer.start(self._context.settings.read_timeout_seconds)
-        self._advance()
+        if self._input or self._read_closed or not self._reading or self.blocked:
+            self._advance()
         if self._context.closing:
             # The response head may have been sent before shutdown began, without "Connection: close".
             self.close_gracefully()

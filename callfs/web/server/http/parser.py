@@ -17,6 +17,7 @@ way. The one exception is raw non-ASCII bytes in a URL, which only h11 rejects.
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 
 from callfs.errors import BadRequest, HeadersTooLarge, UriTooLong
 from callfs.web.server.http.framing import BodyDecoder, ChunkedDecoder, FixedLengthDecoder
@@ -39,6 +40,7 @@ from callfs.web.server.http.request_head import (
 
 HEAD_END = b"\r\n\r\n"
 _MAX_REQUEST_LINE_BYTES = MAX_TARGET_BYTES + 64
+_MAX_CACHED_BYTES = 2048
 
 _REQUEST_LINE = re.compile(TOKEN + rb" " + TARGET + rb" HTTP/1\.[01]\r\n")
 # The possessive quantifiers prevent backtracking, which takes seconds on a long line that ends in an invalid byte.
@@ -109,24 +111,13 @@ def parse_head(raw: bytes) -> HTTP1Head:
     :raises callfs.errors.UriTooLong: the request target is too long.
     :raises callfs.errors.HeadersTooLarge: a header is too long, or there are too many.
     """
-    request_line, *lines, _, _ = raw.decode("latin-1").split("\r\n")
     match = _REQUEST_LINE.match(raw)
     if match is None:
         raise BadRequest("the request line is not valid HTTP/1.1 or HTTP/1.0")
-    method, target, version = request_line.split(" ")
+    method, target, version = match[0][:-2].decode("latin-1").split(" ")
     check_target_length(len(target))
-    check_header_count(len(lines))
-    if _HEADER_LINES.fullmatch(raw, match.end()) is None:
-        raise BadRequest("a request header is malformed")
-    if len(raw) > MAX_HEADER_LINE_BYTES:
-        check_header_length(max(map(len, lines), default=0))
-    headers: dict[str, str] = {}
-    for line in lines:
-        name, _, value = line.partition(":")
-        if (name := name.lower()) in headers:
-            add_header(headers, name, value.strip(" \t"))
-        else:
-            headers[name] = value.strip(" \t")  # a call for each of a browser's headers would be slower
+    fields = raw[match.end() :]
+    headers = _cached_headers(fields).copy() if len(fields) <= _MAX_CACHED_BYTES else _parse_headers(fields)
     http_1_1 = version == "HTTP/1.1"
     host, body_length = _host(headers, http_1_1), _body_length(headers, http_1_1)
     authority, path, query = _split_target(target)
@@ -142,6 +133,25 @@ def parse_head(raw: bytes) -> HTTP1Head:
         keep_alive=http_1_1 and (connection == "keep-alive" or "close" not in tokens(connection)),
         raw=raw,
     )
+
+
+def _parse_headers(fields: bytes) -> dict[str, str]:
+    """Parse the header lines and the empty line that ends them."""
+    lines = fields.decode("latin-1").split("\r\n")[:-2]
+    check_header_count(len(lines))
+    if _HEADER_LINES.fullmatch(fields) is None:
+        raise BadRequest("a request header is malformed")
+    if len(fields) > MAX_HEADER_LINE_BYTES:
+        check_header_length(max(map(len, lines), default=0))
+    headers: dict[str, str] = {}
+    for line in lines:
+        name, _, value = line.partition(":")
+        add_header(headers, name.lower(), value.strip(" \t"))
+    return headers
+
+
+_cached_headers = lru_cache(128)(_parse_headers)
+"""Most clients send the same headers with each of their requests."""
 
 
 def _split_target(target: str) -> tuple[str | None, str, str]:
