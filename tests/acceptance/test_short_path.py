@@ -376,6 +376,15 @@ def test_a_change_applies_to_the_next_read(node):
     assert node.send(request).status == 404
 
 
+def test_a_thumbnail_in_memory_ends_with_its_grant(node):
+    node.alice.write("/lent/picture.jpg", FILES["/pub/picture.jpg"], content_type="image/jpeg")
+    node.admin.set_grants("/lent", {"user:guest": "read"})
+    request = node.with_key("guest", "/lent/picture.jpg", query="thumbnail=160")
+    eventually(lambda: node.is_short(request), what="a short read")
+    node.admin.set_grants("/lent", {"user:guest": None})
+    assert node.send(request).status == 404
+
+
 def test_a_response_that_needs_memory_is_declined(node):
     node.alice.write("/pub/one-chunk", bytes(256 * 1024))
     eventually(lambda: node.is_short(node.with_key("alice", "/pub/one-chunk")), what="a short read")
