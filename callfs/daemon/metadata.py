@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.python.threadpool import ThreadPool
 
-from callfs.config.schema import AUTO, Config, DlmConfig, MetadataStoreConfig
+from callfs.config.schema import Config, DlmConfig, MetadataStoreConfig
 from callfs.daemon.process import wall_clock
 from callfs.encryption.keys import Keyring
 from callfs.errors import CannotTakePart
@@ -73,13 +73,11 @@ def tool_store(config: Config, reactor: Any, pool: ThreadPool, read_only: bool) 
     return StandaloneRaftStore(membership)
 
 
-def build_lookups(config: Config, reactor: Any, pool: ThreadPool, is_worker: bool) -> Lookups | None:
+def build_lookups(config: Config, reactor: Any, pool: ThreadPool, started_seconds: float) -> Lookups | None:
     """Return the means to keep the reactor from waiting for the database's disk, or ``None`` if there is none."""
     if (path := config.metadata_path) is None:
         return None
-    may_be_late = is_worker and config.server.workers == AUTO
-    waits = DiskWaits(is_on_hard_disk(path), time.monotonic(), is_awake=not may_be_late)
-    return Lookups(ThreadRunner(reactor, pool), waits)
+    return Lookups(ThreadRunner(reactor, pool), DiskWaits(is_on_hard_disk(path), started_seconds))
 
 
 def build_store(

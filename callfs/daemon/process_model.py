@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -88,10 +89,14 @@ class ProcessModel:
     The process model of a single-process node. The main process and the workers each override it in a subclass.
 
     :ivar suspected: the nodes that any process suspects of being unavailable.
+    :ivar started_seconds: when the node started, on the monotonic clock that all processes share.
     """
 
     is_worker = False
     suspected: SuspicionTable | None = None
+
+    def __init__(self) -> None:
+        self.started_seconds = time.monotonic()
 
     def process_config(self, config: Config) -> Config:
         """Return this process's configuration, in which node-wide limits are replaced by its share."""

@@ -37,7 +37,7 @@ ADOPTS = "ctypes.CDLL(None).prctl(36, 1)"
 NO_PROCESSES = "sys.executable = '/nowhere'; os.fork = lambda: os.open(sys.executable, 0)"
 SHORT_REST = "load.REST_SECONDS = 0.5"
 NEVER_BUSY = "load._SUSTAINED_SECONDS = 1000"
-SOON_BUSY = "load._BUSY_CORES = load._BUSY_COMMITTING_CORES = 0.1"
+SOON_BUSY = "load._BUSY_CORES = load._BUSY_THREADED_CORES = 0.1"
 """The other tests leave a daemon only a part of a core."""
 PATIENT = "on_demand._HOLD_SECONDS = 60"
 NO_ROOM = {"limits": {"max_connections": 31}}

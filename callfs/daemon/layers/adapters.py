@@ -166,7 +166,7 @@ def _build_raw_store(
 ) -> tuple[IMetadataStore, Membership | None]:
     """Return this process's store, and the Raft member if this process runs one."""
     reactor, pools, metrics = runtime.reactor, runtime.pools, runtime.metrics
-    lookups = build_lookups(config, reactor, pools.lookups, runtime.processes.is_worker)
+    lookups = build_lookups(config, reactor, pools.lookups, runtime.processes.started_seconds)
     worker_store = runtime.processes.store(config, reactor, pools.queries, metrics, lookups)
     if worker_store is not None:
         return worker_store, None

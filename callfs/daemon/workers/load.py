@@ -15,8 +15,8 @@ _QUIET_SAMPLE_SECONDS = 0.4
 _QUIET_CORES = 0.05
 _BUSY_CORES = 0.85
 """A process that gets less has time to spare, or shares its core so that a worker would not find a free one."""
-_BUSY_COMMITTING_CORES = 0.5
-"""The threshold is lower for writes, because requests and commits compete for the interpreter's lock."""
+_BUSY_THREADED_CORES = 0.5
+"""The threshold is lower for writes and for several transfers, whose threads compete for the interpreter's lock."""
 _COMMITS_PER_SECOND = 30
 
 _SUSTAINED_SECONDS = 0.2
@@ -39,7 +39,7 @@ class Sample:
         would fall as soon as the workers took over, and the clients would come back.
     :param commits: the number of transactions that the main process has committed.
     :param has_clients: whether any connection was open. Otherwise background jobs have caused the load.
-    :param has_transfers: whether the main process is sending or receiving a large body.
+    :param transfers: the number of large bodies that the main process is sending or receiving.
     :param is_congested: whether requests in the main process are about to wait for memory or threads.
     """
 
@@ -47,14 +47,14 @@ class Sample:
     cpu_seconds: float
     commits: int = 0
     has_clients: bool = True
-    has_transfers: bool = False
+    transfers: int = 0
     is_congested: bool = False
 
     @property
     def is_busy(self) -> bool:
         """Whether one process is too little for this activity."""
         is_committing = self.commits >= _COMMITS_PER_SECOND * self.seconds
-        cores = _BUSY_COMMITTING_CORES if is_committing else _BUSY_CORES
+        cores = _BUSY_THREADED_CORES if is_committing or self.transfers > 1 else _BUSY_CORES
         return self.has_clients and (self.is_congested or self.cpu_seconds >= cores * self.seconds)
 
 
@@ -81,7 +81,7 @@ class Load:
             self._busy_seconds += sample.seconds
             if self.is_high or self._busy_seconds >= _SUSTAINED_SECONDS:
                 self.is_high, self._calm_seconds = True, 0.0
-                self.has_had_transfers |= sample.has_transfers
+                self.has_had_transfers |= sample.transfers > 0
             return
         # A gap does not start the count again, because one slow flush of the disk can fill a sample.
         self._busy_seconds = max(0.0, self._busy_seconds - sample.seconds)

@@ -48,6 +48,7 @@ class MainProcessModel(ProcessModel):
     """
 
     def __init__(self, reactor: Any, children: int) -> None:
+        super().__init__()
         self._reactor = reactor
         self._tables = shared_tables(_RATE_LIMIT_COUNT)
         reservations = shared_memory("callfs-reservations", (children + 1) * SLOT_BYTES)

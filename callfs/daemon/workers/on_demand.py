@@ -290,7 +290,7 @@ class OnDemand:
             cpu_seconds=cpu_seconds,
             commits=int(commits),
             has_clients=self._has_new_connection or node.site.connection_count > 0,
-            has_transfers=node.memory.streams > 0,
+            transfers=node.memory.streams,
             is_congested=self._is_short_of_memory() or node.waiting_disk_jobs() > 0,
         )
 

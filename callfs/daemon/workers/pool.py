@@ -241,7 +241,9 @@ class WorkerPool(MainProcessModel):
         connect(self._reactor, channel, worker.channel)
         bucket_events = initial_bucket_events(self._node.bucket)
         key_files = {} if self._key_files is None else self._key_files.content
-        startup_args = pack(self._size, self._config, key_files, bucket_events, worker.store, worker.slot)
+        startup_args = pack(
+            self._size, self._config, key_files, bucket_events, worker.store, worker.slot, self.started_seconds
+        )
         try:
             worker.pid = int(await worker.channel.call("begin", startup_args))
         except MetadataUnavailable:

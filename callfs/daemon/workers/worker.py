@@ -100,6 +100,7 @@ class WorkerProcessModel(ProcessModel):
         workers: int,
         shared: StoreShare,
     ) -> None:
+        super().__init__()
         self._channel = channel
         self._requests = requests
         self._limits = limits
@@ -202,7 +203,7 @@ class Worker:
 
     @returns_deferred
     async def _start(self, startup_args: bytes) -> bytes:
-        workers, config, key_files, bucket_events, store, slot = unpack(startup_args)
+        workers, config, key_files, bucket_events, store, slot, started_seconds = unpack(startup_args)
         limits, reservations, suspected, clock, *link = self._shared
         CLOCK.share(clock)
         os.close(clock)
@@ -213,6 +214,7 @@ class Worker:
         globalLogBeginner.beginLoggingTo([self._observer], redirectStandardIO=False)
         raise_file_limit()
         process_model = WorkerProcessModel(self.channel, self._requests, limits, workers, store)
+        process_model.started_seconds = started_seconds
         process_model.suspected = SuspicionTable(suspected)
         if link:
             process_model.commands = CommandSender(

@@ -51,16 +51,14 @@ class DiskWaits:
     The decision for one database. Times are in seconds on a monotonic clock.
 
     :param is_rotating: whether the database is known to be on a hard disk.
+    :param started: when the node started, which wakes the disk. A worker can start much later.
     :param seconds: that clock.
-    :param is_awake: whether the node is starting, and will thus write to the disk.
     """
 
-    def __init__(
-        self, is_rotating: bool, now: float, seconds: Callable[[], float] = time.monotonic, is_awake: bool = True
-    ) -> None:
+    def __init__(self, is_rotating: bool, started: float, seconds: Callable[[], float] = time.monotonic) -> None:
         self._seconds = seconds
         self._slow_until = math.inf if is_rotating else -math.inf
-        self._spare_from = now + _AWAKE_SECONDS if is_awake else now - _MAX_SPARE_SECONDS
+        self._spare_from = started + _AWAKE_SECONDS
 
     def are_likely(self, now: float) -> bool:
         """Return whether the next query must go to a thread."""

@@ -22,6 +22,8 @@ def run(load, seconds, cores, **activity):
         (0.7, {}, False),
         (0.7, {"commits": 5}, True),
         (0.2, {"commits": 5}, False),
+        (0.7, {"transfers": 1}, False),
+        (0.7, {"transfers": 2}, True),
         (0.1, {"is_congested": True}, True),
         (1.0, {"has_clients": False}, False),
     ],
@@ -55,7 +57,7 @@ def test_a_load_outlasts_the_reconnection_of_its_clients():
 
 def test_large_transfers_are_remembered_for_a_minute():
     load = Load()
-    assert run(load, 0.3, 1.0, has_transfers=True)
+    assert run(load, 0.3, 1.0, transfers=1)
     assert run(load, 59, 0.0)
     assert not run(load, 2, 0.0)
     assert run(load, 0.3, 1.0)

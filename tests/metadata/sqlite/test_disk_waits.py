@@ -48,7 +48,7 @@ def test_a_batch_needs_a_busy_disk_or_a_database_in_memory():
 
 
 def test_single_lookups_leave_the_allowance_to_the_threads():
-    waits, declined = DiskWaits(False, 0, is_awake=False), 0
+    waits, declined = DiskWaits(False, -100), 0
     for now in (number / 100 for number in range(2000)):
         if not waits.admit_batch(now, 1, lambda: False):
             waits.note_handoff(now)
