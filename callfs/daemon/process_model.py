@@ -166,6 +166,10 @@ class ProcessModel:
     def reopen_logs(self) -> None:
         """Make the workers reopen their log files after rotation."""
 
+    def serve_held(self, _max_seconds: float) -> Deferred[None]:
+        """Read the connections that wait for a worker to start, which a shutdown would otherwise close as idle."""
+        return succeed(None)
+
     def stop(self, _grace_seconds: float) -> Deferred[None]:
         """Stop the workers gracefully. The result fires once they have exited."""
         return succeed(None)

@@ -48,6 +48,7 @@ class Shutdown:
     async def run(self) -> None:
         """Stop all components in dependency order."""
         node = self._node
+        await node.processes.serve_held(self._remaining_seconds() / 4)
         workers_stopped = node.processes.stop(self._remaining_seconds())
         site_stopped = node.site.stop(self._remaining_seconds())
         first_jobs_stopped = self._stop_jobs(node.jobs.stopping_first)

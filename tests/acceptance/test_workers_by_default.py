@@ -246,6 +246,20 @@ def test_a_worker_that_hangs_at_its_start(start):
     assert events(node, "worker_ended") == events(node, "workers_unavailable") == []
 
 
+def test_a_stop_serves_the_requests_that_wait_for_a_worker(start):
+    node = start(NEVER_BUSY, settings=NO_ROOM | {"metrics": {"listen_addr": ""}}, start=False)
+    node.launch()
+    eventually(lambda: events(node, "ready"), what="the start")  # a request would start a worker
+    (fork_server,) = children(node.pid)
+    os.kill(fork_server, signal.SIGSTOP)
+    with sent(node.client(), "PUT", "/v1/files/f", b"content") as wire:
+        eventually(lambda: has_client(node, node.pid), what="the accepted connection")
+        node.signal(signal.SIGTERM)
+        assert wire.read_answer().status == 201
+    os.kill(fork_server, signal.SIGCONT)
+    assert node.wait_ended(20) == 0
+
+
 @pytest.mark.parametrize("has_http3", [False, True])
 def test_where_no_process_can_start(start, has_http3):
     """By itself a node then serves everything in one process, and says why; with a number it doesn't start."""

@@ -27,9 +27,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, NamedTuple, Protocol
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall
-from twisted.internet.task import LoopingCall
+from twisted.internet.task import LoopingCall, deferLater
 
 from callfs.daemon.process_model import ServedNode
 from callfs.daemon.tls.server_tls import ServerTLS
@@ -44,6 +44,8 @@ from callfs.runtime.heap import TRIM_AFTER_BYTES
 
 _HOLD_SECONDS = 3.0
 """How long a connection waits for a worker to start."""
+_LAST_REQUEST_SECONDS = 1.0
+"""How long a connection that was held gets for its TLS handshake and its first request when the node stops."""
 RETRY_SECONDS = 30
 """How long no worker is started after one has failed to start."""
 _CHECKS_PER_REST = 10
@@ -118,6 +120,13 @@ class OnDemand:
         self._rest_checks = LoopingCall(self._check_rests)
         self._rest_checks.clock = reactor
         node.site.connection_ended = lambda connection: self._local.pop(connection, None)
+
+    def serve_held(self, max_seconds: float) -> Deferred[None]:
+        """Release the held connections. The result fires once they have had time to begin a request."""
+        if not self._held:
+            return succeed(None)
+        self._release_held()
+        return deferLater(self._reactor, min(_LAST_REQUEST_SECONDS, max_seconds))
 
     def stop(self) -> None:
         """Start and retire no more workers, and release the connections that are held."""

@@ -331,6 +331,12 @@ class WorkerPool(MainProcessModel):
             self._reactor.callLater(_REPLACEMENT_DELAY_SECONDS, self._replace, port)
 
     @returns_deferred
+    async def serve_held(self, max_seconds: float) -> None:
+        """See :class:`ProcessModel`."""
+        if self._on_demand is not None:
+            await self._on_demand.serve_held(max_seconds)
+
+    @returns_deferred
     async def stop(self, grace_seconds: float) -> None:
         """See :class:`ProcessModel`."""
         self._stopping = True
