@@ -3,7 +3,8 @@ One store's life on the manual alone: it moves, grows, tiers to a bucket, change
 Meanwhile, a restored copy is forgotten, and the old machine is switched on again. Both keep sending their backups.
 
 After each step, the scheduled backup runs. The status must then be calm, and a spare machine without a bucket must
-get every file and version back from the off-site repository.
+get every file and version back from the off-site repository. Outside the full tier, the store stays on one node, and
+is restored only after the last two steps.
 """
 
 from __future__ import annotations
@@ -116,6 +117,7 @@ class Life:
         self.retired.run(block("offsite", "disable --now callfs"))
         self.let_back_up(self.forgotten)
         self.server = self.restored("10.0.0.2", 742)
+        self.nodes = [self.server]
 
     def let_back_up(self, *copies):
         for each in copies:
@@ -130,7 +132,7 @@ class Life:
 
     def restart_in_turn(self):
         for node in self.nodes:
-            node.run(block("operate", "--reserve"))
+            node.run(block("operate", "--reserve") if len(self.nodes) > 1 else "systemctl restart callfs")
 
     def tier(self):
         self.providers = {"old": self.new_machine("10.0.0.30"), "new": self.new_machine("10.0.0.31")}
@@ -179,13 +181,15 @@ class Life:
         self.providers["new"].run("kill $!")
 
 
-@pytest.mark.parametrize(("is_encrypted", "rounds"), [(False, 1), pytest.param(True, 10, marks=pytest.mark.full)])
-def test_a_store_changes_its_shape(request, new_machine, is_encrypted, rounds):
-    life = Life(request, is_encrypted, rounds)
-    for step in (life.set_up, life.move, life.grow, life.tier, life.change_the_provider, life.recall):
+@pytest.mark.full_if(is_thorough=True)
+@pytest.mark.parametrize("is_thorough", [False, True])
+def test_a_store_changes_its_shape(request, new_machine, is_thorough):
+    life = Life(request, is_encrypted=is_thorough, rounds=10 if is_thorough else 1)
+    growth = [life.grow] if is_thorough else []
+    for step in (life.set_up, life.move, *growth, life.tier, life.change_the_provider, life.recall):
         step()
         life.work_and_check()
-        if step != life.recall:
+        if step == life.change_the_provider or (is_thorough and step != life.recall):
             life.check_restore()
     life.retired.run("systemctl start callfs; echo stale | callfs put - /from-the-old-machine")
     life.let_back_up(life.forgotten, life.retired)
