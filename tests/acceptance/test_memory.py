@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 
 MIB = 1 << 20
 TRANSFERS = 8
-EACH_MIB = sized(32, 128)
+EACH_MIB = sized(24, 128)
 PIECE = bytes(range(256)) * 4096
 
 

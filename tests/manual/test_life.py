@@ -3,8 +3,8 @@ One store's life on the manual alone: it moves, grows, tiers to a bucket, change
 Meanwhile, a restored copy is forgotten, and the old machine is switched on again. Both keep sending their backups.
 
 After each step, the scheduled backup runs. The status must then be calm, and a spare machine without a bucket must
-get every file and version back from the off-site repository. Outside the full tier, the store stays on one node, and
-is restored only after the last two steps.
+get every file and version back from the off-site repository. Outside the full tier, the store stays on one node,
+and is restored only after the last two steps.
 """
 
 from __future__ import annotations
