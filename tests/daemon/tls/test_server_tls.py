@@ -16,6 +16,7 @@ from OpenSSL import SSL
 
 from callfs.cli.tls import self_signed_pair
 from callfs.daemon.tls.server_tls import ServerTLS, UnusableCertificate
+from tests.support.manual import block
 
 PROTOCOLS = (b"h2", b"http/1.1")
 DAY_SECONDS = 86400
@@ -147,10 +148,8 @@ def test_choice_of_cipher(files, offered, chosen):
 )
 def test_ciphers_that_the_policy_removes_stay_off(files, tmp_path, tls_1_2, chosen):
     """OpenSSL reads its configuration once, so this needs a new process."""
-    (policy := tmp_path / "openssl.cnf").write_text(
-        "openssl_conf = init\n[init]\nssl_conf = ssl\n[ssl]\nsystem_default = policy\n"
-        f"[policy]\nCiphersuites = {AES_256}\nCipherString = {tls_1_2}\n"
-    )
+    policy = tmp_path / "openssl.cnf"
+    policy.write_text(block("https", "openssl_conf").replace("ECDHE+AES256+AESGCM", tls_1_2))
     offers = [f"{CHACHA}:{AES_128}:{AES_256}", AES_128, f"{OLD_CHACHA}:{OLD_128}:{OLD_256}", tls_1_2]
     script = f"import sys, {__name__} as t; print([t.negotiate(sys.argv[1:], offer) for offer in {offers}])"
     output = subprocess.check_output(
