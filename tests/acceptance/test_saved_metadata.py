@@ -136,7 +136,7 @@ def test_nothing_is_changed_for_good_until_the_node_is_ready(start_daemon):
         assert (done.returncode, "an upgrade is unfinished" in done.stderr) == (1, True), done.stderr
 
     node.write_config({"server": {"workers": 2}})
-    node.launch(launcher=(sys.executable, "-c", SERVER.format(before=NO_PROCESSES)))
+    node.launch(launcher=(sys.executable, "-c", SERVER.format(NO_PROCESSES)))
     assert (node.wait_ended(), "the worker processes can't start" in node.log_text()) == (1, True)
     assert (copy.is_saved, [each.exists() for each in leftovers]) == (True, [True, True])
 
