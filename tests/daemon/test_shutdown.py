@@ -65,7 +65,7 @@ class TestTakingDown(SynchronousTestCase):
         jobs.add("never started", job := Job(self.step("never started")))
         job.running = False
         return SimpleNamespace(
-            processes=SimpleNamespace(stop=self.step("processes")),
+            processes=SimpleNamespace(serve_held=lambda _: succeed(None), stop=self.step("processes")),
             site=SimpleNamespace(stop=self.step("site")),
             metrics_site=SimpleNamespace(stop=self.step("metrics site")),
             thumbnail_generator=SimpleNamespace(stop=self.step("thumbnails")),
