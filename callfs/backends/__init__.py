@@ -14,6 +14,7 @@ refuses to start if they differ, so an empty or foreign database never causes bl
 ``crc_hasher.py``     The digest of a part that needs no SHA-256
 ``whole_blobs.py``    Stores a small blob in one call
 ``encrypted/``        A wrapper that encrypts the blobs of another backend
+``read_cache/``       A wrapper that keeps blocks of the bucket on a local disk
 ``localfs/``          Blobs on the local disk
 ``s3/``               Blobs in an S3 bucket
 ``peer/``             Blobs on another node's disk

@@ -167,12 +167,17 @@ class BlobHasher:
         return self._chunks.sidecar(self.digest()) if self.size > CHUNK_BYTES else None
 
 
+def is_complete_sidecar(sidecar: bytes) -> bool:
+    """Return whether a sidecar matches its own checksum, whichever content it describes."""
+    return len(sidecar) > _HEADER.size and _packed_crc(memoryview(sidecar)[:-_CRC_BYTES]) == sidecar[-_CRC_BYTES:]
+
+
 def parse_sidecar(sidecar: bytes | None, size: int, sha256: bytes) -> Checksums | None:
     """Return the checksums in a sidecar, or ``None`` if it is missing, damaged or describes other content."""
     if sidecar is None or len(sidecar) != _HEADER.size + (-(-size // CHUNK_BYTES) + 1) * _CRC_BYTES:
         return None
     body = memoryview(sidecar)[:-_CRC_BYTES]
-    if _packed_crc(body) != sidecar[-_CRC_BYTES:] or _HEADER.unpack_from(body) != (_MAGIC, size, sha256):
+    if not is_complete_sidecar(sidecar) or _HEADER.unpack_from(body) != (_MAGIC, size, sha256):
         return None
     return Checksums(size, sidecar[_HEADER.size : -_CRC_BYTES])
 

@@ -32,6 +32,13 @@ _MIN_TRANSFER_BYTES = 24 * MIB
 _INITIAL_PART_BYTES = 24 * MIB
 _MIN_INITIAL_PART_BYTES = 12 * MIB
 
+_CACHE_INDEX_SHARE = 16
+_CACHE_ENTRY_BYTES = 400
+"""The memory for one file of the read cache: its entry, its ghost, and its part of the lists that jobs make."""
+_MIN_CACHE_FILE_BYTES = 4096
+_CACHE_BUFFER_SHARE = 6
+_MAX_CACHE_BUFFER_BYTES = 32 * MIB
+
 _MAX_MAIN_CONNECTIONS = 64
 _MAX_TRANSFER_COST_BYTES = 11 * MIB // 2
 """The largest reservation of one transfer."""
@@ -55,6 +62,8 @@ class Budget:
     :param part_bytes: each process's memory for the parts of uploads to the bucket.
     :param initial_part_bytes: the portion of that which is available to senders that have not proved to be fast.
     :param suspended_downloads: the number of paused downloads that each process may hold without their buffers.
+    :param cache_files: the number of files that the read cache may have, each of which takes memory.
+    :param cache_buffer_bytes: each process's memory for blocks on their way into the read cache.
     """
 
     total_bytes: int
@@ -68,6 +77,8 @@ class Budget:
     part_bytes: int
     initial_part_bytes: int
     suspended_downloads: int
+    cache_files: int
+    cache_buffer_bytes: int
 
 
 def divide(config: Config, cores: int, usable_bytes: int) -> Budget:
@@ -81,7 +92,8 @@ def divide(config: Config, cores: int, usable_bytes: int) -> Budget:
     children = config.child_process_count(workers)
     hashes = 2 if total >= _TWO_HASHES_FROM_BYTES else 1
     processes = _MAIN_PROCESS_BYTES + children * _WORKER_BYTES
-    fixed = processes + hashes * _PASSWORD_HASH_BYTES
+    cache_files = _cache_files(config, total)
+    fixed = processes + hashes * _PASSWORD_HASH_BYTES + cache_files * _CACHE_ENTRY_BYTES
     needed = fixed + (children + 1) * _MIN_TRANSFER_BYTES
     rest = total - fixed
 
@@ -96,8 +108,10 @@ def divide(config: Config, cores: int, usable_bytes: int) -> Budget:
     initial_part_bytes = part_bytes
     if config.limits.memory == AUTO:  # the machine's memory may be meant for other programs too
         initial_part_bytes = min(part_bytes, max(_INITIAL_PART_BYTES // workers, _MIN_INITIAL_PART_BYTES))
+    cache_bytes = min(per_process // _CACHE_BUFFER_SHARE, _MAX_CACHE_BUFFER_BYTES) if cache_files else 0
+    transfer_bytes = per_process - part_bytes - cache_bytes
     # One client gets three quarters of the memory for transfers.
-    main_connections = min(_MAX_MAIN_CONNECTIONS, (per_process - part_bytes) * 3 // 4 // _MAX_TRANSFER_COST_BYTES)
+    main_connections = min(_MAX_MAIN_CONNECTIONS, transfer_bytes * 3 // 4 // _MAX_TRANSFER_COST_BYTES)
     return Budget(
         total_bytes=total,
         needed_bytes=needed,
@@ -106,11 +120,20 @@ def divide(config: Config, cores: int, usable_bytes: int) -> Budget:
         password_hashes=hashes,
         decoders=decoders,
         decoder_bytes=decoder_bytes,
-        transfer_bytes=per_process - part_bytes,
+        transfer_bytes=transfer_bytes,
         part_bytes=part_bytes,
         initial_part_bytes=initial_part_bytes,
         suspended_downloads=max(0, total - processes) // (children + 1) // _MAX_SUSPENDED_DOWNLOAD_BYTES,
+        cache_files=cache_files,
+        cache_buffer_bytes=cache_bytes,
     )
+
+
+def _cache_files(config: Config, total_bytes: int) -> int:
+    if config.backend.s3_cache_path is None:
+        return 0
+    affordable = total_bytes // _CACHE_INDEX_SHARE // _CACHE_ENTRY_BYTES
+    return max(1, min(config.backend.s3_cache_size // _MIN_CACHE_FILE_BYTES, affordable))
 
 
 def budget_doubts(config: Config, budget: Budget, limit_bytes: int) -> Iterator[str]:

@@ -9,7 +9,7 @@ from itertools import combinations
 from operator import attrgetter
 
 from callfs.config.addresses import addresses_conflict, is_secure_url
-from callfs.config.schema import AUTO, PUBLIC_SUFFIX, Config
+from callfs.config.schema import AUTO, PUBLIC_SUFFIX, BackendConfig, Config
 from callfs.config.secret import MIN_SECRET_LENGTH, Secret
 from callfs.config.sources import Problem
 from callfs.model import INTERNAL_USER, MAX_INLINE_BYTES, MAX_LINK_SECONDS, MAX_SHARDS, ROOT_USER
@@ -331,6 +331,10 @@ def _backends(config: Config) -> Iterator[Problem]:
             yield Problem(key, "localfs needs backend.localfs_root_path")
     if backend.tier_below_free and None in (backend.s3_bucket_name, backend.localfs_root_path):
         yield Problem("backend.tier_below_free", "needs backend.s3_bucket_name and backend.localfs_root_path")
+    if backend.s3_cache_path is not None and backend.s3_bucket_name is None:
+        yield Problem("backend.s3_cache_path", "needs backend.s3_bucket_name")
+    if backend.s3_cache_path is None and backend.s3_cache_size != BackendConfig.s3_cache_size:
+        yield Problem("backend.s3_cache_size", "needs backend.s3_cache_path")
     if (backend.s3_access_key is None) != (backend.s3_secret_key is None):
         missing = "backend.s3_access_key" if backend.s3_access_key is None else "backend.s3_secret_key"
         yield Problem(missing, "missing: access key and secret key must be set together")

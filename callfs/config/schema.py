@@ -227,6 +227,8 @@ class BackendConfig:
     s3_acl: Annotated[str, Text(empty=True)] = ""
     s3_kms_key_id: OptionalText = None
     s3_labels: Flag = False
+    s3_cache_path: Annotated[Path | None, Optional(FilePath())] = None
+    s3_cache_size: Annotated[int, Size(minimum=MIB, is_large=True)] = 10 * GIB
     internal_proxy_skip_tls_verify: Flag = False
     internal_proxy_ca_file: ReadableFile = None
 

@@ -133,7 +133,8 @@ class NodeKeys:
         if self._disk is None:
             return None
         usage = await self._jobs.run(shutil.disk_usage, self._disk.root.path)
-        return usage.free - max(disk_low_bytes(self._server, usage.total), self._server.min_free_bytes)
+        cached, _ = await self._disk.raw_backend.space.reclaimer.reclaimable_bytes()
+        return usage.free + cached - max(disk_low_bytes(self._server, usage.total), self._server.min_free_bytes)
 
     async def _refresh(self) -> None:
         self.keys.adopt(Key(*each) for each in _decode_keys(await self._fetch(b"")).items())

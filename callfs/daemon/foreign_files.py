@@ -18,6 +18,7 @@ from pathlib import Path
 from callfs.config.files import DEFAULT_FILE_NAMES
 from callfs.config.loader import LoadedConfig
 from callfs.config.references import configured_paths
+from callfs.config.schema import Config
 from callfs.daemon.storage import SharedBucket
 from callfs.errors import CallFSError, StartupError
 from callfs.fs.thumbnails.cache import FILE_NAME as THUMBNAIL_CACHE
@@ -50,6 +51,20 @@ def refuse_reserved_names(root: Path) -> None:
                 "empty directory for backend.localfs_root_path, start the node, and import the existing files: "
                 f"callfs import {shlex.quote(str(root))} /"
             )
+
+
+def refuse_cache_among_data(config: Config) -> None:
+    """Raise :class:`StartupError` if deleting the read cache would delete data, or the node would clean it up."""
+    if (cache := config.backend.s3_cache_path) is None:
+        return
+    cache, root = Path(os.path.abspath(cache)), config.backend.localfs_root_path
+    data = [Path(os.path.abspath(each)) for each in config.data_paths()]
+    names = () if root is None else (*_OWN_DIRECTORIES, *_OWN_FILES, "raft")
+    reserved = [Path(os.path.abspath(root or ""), name) for name in names]
+    if any(each.is_relative_to(cache) for each in data) or any(cache.is_relative_to(each) for each in reserved):
+        raise StartupError(
+            f"{cache} is used for the node's data; choose another directory for backend.s3_cache_path"
+        )
 
 
 def _is_own_lock(path: Path) -> bool:

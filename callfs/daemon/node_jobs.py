@@ -19,6 +19,7 @@ from callfs.jobs.maintenance.janitor import Janitor
 from callfs.jobs.maintenance_lease import MaintenanceLease
 from callfs.jobs.notifications.notifier import Notifier
 from callfs.jobs.purge.early_purge import EarlyPurge
+from callfs.jobs.read_cache import CacheKeeper
 from callfs.jobs.redundancy.monitor import Monitor
 from callfs.jobs.redundancy.reconciler import Reconciler
 from callfs.jobs.redundancy.scrubber import Scrubber
@@ -34,6 +35,7 @@ class Jobs:
 
     :param jobs: all background jobs. Only the main process starts them.
     :param bucket_checks: ``None`` if the node has no S3 backend.
+    :param cache_keeper: ``None`` if it has no read cache.
     :param rewind_watch: a job that workers start too. ``None`` unless the store is on a database server.
     :param overload_watch: the other job that workers start.
     """
@@ -56,6 +58,7 @@ class Jobs:
     notifier: Notifier
     dispatcher: Dispatcher
     early_purge: EarlyPurge
+    cache_keeper: CacheKeeper | None
     eraser: Eraser
     corruption_alarm: CorruptionAlarm
     archive_alarm: ArchiveAlarm

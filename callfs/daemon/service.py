@@ -26,7 +26,12 @@ from callfs.config.loader import LoadedConfig
 from callfs.config.reload import Changes, apply_reload, reloadable_changes
 from callfs.config.schema import Config
 from callfs.config.sources import ConfigurationError
-from callfs.daemon.foreign_files import bucket_notice, data_directory_notice, refuse_reserved_names
+from callfs.daemon.foreign_files import (
+    bucket_notice,
+    data_directory_notice,
+    refuse_cache_among_data,
+    refuse_reserved_names,
+)
 from callfs.daemon.initial_buckets import create_buckets
 from callfs.daemon.listen import listen, serve_http_3
 from callfs.daemon.node import build
@@ -192,6 +197,7 @@ class NodeService(Service):
             refuse_reserved_names(self._node.disk.root.path)
             self._node.disk.root.lock()
         refuse_while_restoring(config)
+        refuse_cache_among_data(config)
         node.encryption.load_at_startup()
         node.certificates.load_acme(is_worker=False, on_retry=lambda: apply_site_settings(node, self._config))
         apply_site_settings(node, config)
@@ -219,6 +225,8 @@ class NodeService(Service):
         await self._retry_until_available(node.clock_watch.note_last_run)
         await self._retry_until_available(self._identity_checks.verify_data_directory)
         await self._retry_until_available(node.encryption.confirm)
+        if node.cache_keeper is not None:
+            await node.cache_keeper.open()
         self._report_foreign_files(data_directory_notice(self._loaded))
         await self._retry_until_available(self._check_bucket)
         await self._retry_until_available(self._register)

@@ -65,6 +65,8 @@ class Shutdown:
         # Uploads that were complete when their client disconnected may still be committing.
         await self._run_step("uploads", lambda: Deferred.fromCoroutine(node.filesystem.wait_for_background_tasks()))
         await self._run_step("upload maintenance", node.filesystem.uploads.stop)
+        if node.read_cache is not None:
+            await self._run_step("the read cache", node.read_cache.stored.close)
         await self._stop_jobs(node.jobs)
         if node.departures is not None and node.jobs.running:  # the jobs have started, so the node has registered
             await self._run_step("the registration", node.departures.leave)

@@ -24,6 +24,7 @@ from callfs.jobs.purge.early_purge import EarlyPurge
 from callfs.jobs.purge.early_tiering import EarlyTiering
 from callfs.jobs.purge.space_requests import Resource, SpaceRequests
 from callfs.jobs.purge.store_purge import StoreSpace, StoreTools
+from callfs.jobs.read_cache import CacheKeeper
 from callfs.metadata.sqlite.disk import MIN_FREE_BYTES
 from callfs.runtime.threads import ThreadRunner
 from callfs.storage.context import QuotaSettings, StorageContext
@@ -53,6 +54,12 @@ class _BlobDisk:
     space: FreeSpace
     blob_path: Callable[[str], str]
     jobs: ThreadRunner
+    read_cache: CacheKeeper | None
+
+    @property
+    def cached_bytes(self) -> int:
+        """The space that the read cache gives up when it is needed."""
+        return 0 if self.read_cache is None else self.read_cache.bytes_on_data_disk
 
     @property
     def min_free_bytes(self) -> int:
@@ -64,8 +71,13 @@ class _BlobDisk:
         return self.jobs.run(lambda: self.space.reclaimer.low_bytes(shutil.disk_usage(self.space.directory).total))
 
     def measure(self) -> Deferred[tuple[int, int]]:
-        """See :meth:`FreeSpace.measure`."""
-        return self.jobs.run(self.space.measure)
+        """See :meth:`FreeSpace.measure`. The read cache's space counts as free."""
+
+        def measure() -> tuple[int, int]:
+            free, taken = self.space.measure()
+            return free + self.cached_bytes, taken
+
+        return self.jobs.run(measure)
 
     def shared_bytes(self, files: Sequence[Mapping[str, int]]) -> Deferred[list[int]]:
         """Return the space that deleting the blobs of each file would not free."""
@@ -79,12 +91,16 @@ class _BlobDisk:
 
 
 def build_early_tiering(
-    config: Config, context: StorageContext, disk: LocalDisk | None, jobs: ThreadRunner
+    config: Config,
+    context: StorageContext,
+    disk: LocalDisk | None,
+    jobs: ThreadRunner,
+    read_cache: CacheKeeper | None,
 ) -> EarlyTiering | None:
     """Build the early tiering, or return ``None`` if it is off."""
     if disk is None or not config.backend.tier_below_free:
         return None
-    blob_disk = _BlobDisk(disk.raw_backend.space, disk.raw_backend.blob_path, jobs)
+    blob_disk = _BlobDisk(disk.raw_backend.space, disk.raw_backend.blob_path, jobs, read_cache)
     return EarlyTiering(context, blob_disk, config.backend.tier_below_free)
 
 
@@ -97,6 +113,7 @@ def build_early_purge(
     jobs: ThreadRunner,
     trim_feed: Callable[[int, int | None], Awaitable[None]],
     thumbnails: Cache,
+    read_cache: CacheKeeper | None,
     tiering: EarlyTiering | None,
 ) -> EarlyPurge:
     """
@@ -121,12 +138,15 @@ def build_early_purge(
         trim_feed=trim_feed,
         reserve=store if hasattr(store, "release_reserve") else None,
     )
-    blob_disk = None if disk is None else _BlobDisk(disk.raw_backend.space, disk.raw_backend.blob_path, jobs)
+    blob_disk = (
+        None if disk is None else _BlobDisk(disk.raw_backend.space, disk.raw_backend.blob_path, jobs, read_cache)
+    )
     return EarlyPurge(
         context,
         users,
         blob_disk,
         tools,
+        lambda size: succeed(False) if read_cache is None else read_cache.release_space(size),
         lambda urgent: jobs.run(thumbnails.release_space, urgent),
         lambda: tiering is not None and tiering.is_effective,
     )
@@ -152,10 +172,17 @@ def build_space_guards(
         config.server.file_op_timeout,
         quotas,
     )
-    reclaimable = processes.procedure("reclaimable", lambda _: succeed(b"%d" % purge().reclaimable_bytes))
+    reclaimable = processes.procedure(
+        "reclaimable", lambda _: succeed(b"%d %d" % (purge().cached_bytes, purge().reclaimable_bytes))
+    )
     return requests, Reclaimer(
         attempts=partial(requests.attempts, Resource.DISK),
         should_reserve_in_steps=requests.should_reserve_in_steps,
         low_bytes=partial(disk_low_bytes, config.server),
-        reclaimable_bytes=lambda: reclaimable(b"").addCallback(int),
+        reclaimable_bytes=lambda: reclaimable(b"").addCallback(_parse_sizes),
     )
+
+
+def _parse_sizes(response: bytes) -> tuple[int, int]:
+    cached, history = map(int, response.split())
+    return cached, history

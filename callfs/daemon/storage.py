@@ -177,8 +177,12 @@ def build_scratch_space(config: Config, disk: LocalDisk | None, jobs: JobRunner)
     """Build the scratch space in the data directory, or in the temporary directory if the node has no disk."""
     if disk is not None:
         return ScratchSpace(disk.raw_backend.space, jobs)
-    directory = os.environ.get("TMPDIR") or "/var/tmp"  # noqa: S108 # nosec B108
-    return ScratchSpace(FreeSpace(directory, config.server.min_free_bytes, NO_RECLAIMER), jobs)
+    return ScratchSpace(FreeSpace(scratch_directory(), config.server.min_free_bytes, NO_RECLAIMER), jobs)
+
+
+def scratch_directory() -> str:
+    """Return the directory for the scratch files of a node without a disk."""
+    return os.environ.get("TMPDIR") or "/var/tmp"  # noqa: S108 # nosec B108
 
 
 def build_command_disk(

@@ -18,7 +18,7 @@ from callfs.fs.context import FileContext
 from callfs.fs.types import OpenFile
 from callfs.metadata.interfaces import ImmediateReads
 from callfs.metadata.storage.stored import damaged_ids
-from callfs.model import BlobRef, Inode, LocalPlacement, Principal
+from callfs.model import BlobRef, Inode, LocalPlacement, Principal, S3Placement
 from callfs.permissions import Access
 from callfs.storage.content.one_copy import intact_inline, is_intact_content
 from callfs.storage.content.stored_crc import crc_of
@@ -32,7 +32,7 @@ class CachedFile:
     :param chain: the inodes along its path, root first.
     :param inline: its inline content in the stored form, if it has any.
     :ivar is_opened: whether its content has been read.
-    :ivar disk_seconds: the time that reading its blob took, if it has one.
+    :ivar disk_seconds: the time that reading its blob took, if that is on this node's disk.
     """
 
     __slots__ = ("chain", "disk_seconds", "inline", "inode", "is_opened", "lookup_seconds", "principal")
@@ -94,22 +94,26 @@ class CachedReads:
         if file.inline is not None:
             content = intact_inline(self._context, file.inline, blob, crc_of(inode))
         else:
-            started = time.monotonic()
-            content = self._intact_copy(blob, crc_of(inode))
-            file.disk_seconds = time.monotonic() - started
+            content = self._intact_copy(file, blob, crc_of(inode))
         if content is None:
             return None
         file.is_opened = True
         return OpenFile(inode, ContentReader(content))
 
-    def _intact_copy(self, blob: BlobRef, crc: str | None) -> bytes | None:
-        if blob.size > CHUNK_BYTES or self._read_blob is None:
-            return None
-        for copy in blob.copies():
-            if copy.placement == self._here:
-                content = from_stored(self._context.keys, copy.id, self._read_blob(copy.id))
-                if content is not None and is_intact_content(self._context, content, copy, crc):
-                    return content
+    def _intact_copy(self, file: CachedFile, blob: BlobRef, crc: str | None) -> bytes | None:
+        context, read_cache = self._context, self._context.read_cache
+        for copy in blob.copies() if blob.size <= CHUNK_BYTES else ():
+            if copy.placement == self._here and self._read_blob is not None:
+                started = time.monotonic()
+                stored = self._read_blob(copy.id)
+                file.disk_seconds = time.monotonic() - started
+            elif read_cache is not None and isinstance(copy.placement, S3Placement):
+                stored, file.disk_seconds = read_cache.stored.read_now(copy.id), None
+            else:
+                continue
+            content = from_stored(context.keys, copy.id, stored)
+            if content is not None and is_intact_content(context, content, copy, crc):
+                return content
         return None
 
     def count(self, file: CachedFile) -> None:

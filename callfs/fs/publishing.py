@@ -71,7 +71,7 @@ class Publishing:
             chain, content = await self._context.metadata.get_likely_chain(path, True)
             return StoredFile(public_file(chain, path), content)
 
-        opened = await open_with_retry(self._context, find, admit)
+        opened = await open_with_retry(self._context, find, admit, is_download=True)
         self._context.metrics.file_operation("read", backend_type(opened.inode))
         return opened
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 from typing import NoReturn
 
@@ -30,6 +30,7 @@ from callfs.storage.content.read import (
     require_blob,
 )
 from callfs.storage.content.stored_crc import crc_of
+from callfs.storage.context import StorageContext
 from callfs.storage.placement.rules import backend_type
 
 MAX_LOOKUP_ATTEMPTS = 8
@@ -86,10 +87,13 @@ async def open_file(
     path: str,
     directory_expected: bool = False,
     admit: Admit | None = None,
+    *,
+    is_download: bool = False,
 ) -> OpenFile:
     """
     Open a file for reading. If its blob disappears before the first byte is read, look the inode up again.
 
+    :param is_download: see :func:`open_with_retry`.
     :raises callfs.errors.FileNotFound: the path does not exist.
     :raises callfs.errors.NotAFile: the path is a directory.
     :raises callfs.errors.NotADirectory: ``directory_expected`` is true and the path is a file.
@@ -102,13 +106,13 @@ async def open_file(
         _check_type(found.inode, directory_expected)
         return found
 
-    opened = await open_with_retry(context, find, admit)
+    opened = await open_with_retry(context, find, admit, is_download=is_download)
     context.metrics.file_operation("read", backend_type(opened.inode))
     return opened
 
 
 async def open_by_id(context: FileContext, inode_id: str) -> OpenFile:
-    """Open the file with an inode ID, without checking permissions. Raises the errors of :func:`open_file`."""
+    """Open a file by ID for a client, without checking permissions. Raises the errors of :func:`open_file`."""
 
     async def find() -> StoredFile:
         inode = await context.metadata.get_by_id(inode_id)
@@ -116,11 +120,15 @@ async def open_by_id(context: FileContext, inode_id: str) -> OpenFile:
             raise FileNotFound("the file has been deleted")
         return StoredFile(inode)
 
-    return await open_with_retry(context, find)
+    return await open_with_retry(context, find, is_download=True)
 
 
 async def open_with_retry(
-    context: FileContext, find: Callable[[], Awaitable[StoredFile]], admit: Admit | None = None
+    context: FileContext,
+    find: Callable[[], Awaitable[StoredFile]],
+    admit: Admit | None = None,
+    *,
+    is_download: bool = False,
 ) -> OpenFile:
     """
     Open the file that ``find`` returns. Repeat the lookup if its copies change before the first byte is read.
@@ -129,6 +137,8 @@ async def open_with_retry(
 
     :param find: a function that looks up the inode and may also return its inline content. Its errors propagate.
     :param admit: awaited before anything is opened. After a wait, the file is looked up again.
+    :param is_download: whether the content is for a client, so that it may come from the read cache. Content that
+        is verified, copied or restored must not.
     :raises callfs.errors.NotAFile: the inode is a directory.
     :raises callfs.errors.PeerUnavailable: the content is temporarily unreadable. This is never reported as "not
         found", because the file exists.
@@ -147,9 +157,10 @@ async def open_with_retry(
         if found.content is not None and (content := intact_inline(context, found.content, blob, crc)) is not None:
             return OpenFile(inode, ContentReader(content))
         if opens_on_demand(context, blob):
-            return OpenFile(inode, OnDemandReader(blob.size, partial(_open_range, context, inode)))
+            return OpenFile(inode, OnDemandReader(blob.size, partial(_open_range, context, inode, is_download)))
         try:
-            return OpenFile(inode, await open_blob(context, inode.path, blob, marked, crc=crc))
+            source = _source(context, marked, is_download)
+            return OpenFile(inode, await open_blob(source, inode.path, blob, marked, crc=crc))
         except Unreadable as unreadable:
             failure = unreadable
         found = await find()
@@ -158,13 +169,18 @@ async def open_with_retry(
     raise PeerUnavailable(f"{found.inode.path} is being replaced faster than it can be opened")
 
 
-async def _open_range(context: FileContext, inode: Inode, span: ByteRange) -> IBlobReader:
+def _source(context: FileContext, marked: Collection[str], is_download: bool) -> StorageContext:
+    """Return the context to read with. The cache must not hide damage that is known."""
+    return context.through_cache if is_download and not marked else context
+
+
+async def _open_range(context: FileContext, inode: Inode, is_download: bool, span: ByteRange) -> IBlobReader:
     """Open the content that a file had when it was looked up, even if it has been relocated since."""
     path = inode.path
     for _ in range(MAX_LOOKUP_ATTEMPTS):
-        blob = require_blob(inode)
+        blob, marked = require_blob(inode), damaged_ids(inode)
         try:
-            return await open_blob(context, path, blob, damaged_ids(inode), span=span)
+            return await open_blob(_source(context, marked, is_download), path, blob, marked, span=span)
         except Unreadable as unreadable:
             failure = unreadable
         current = await context.metadata.get_by_id(inode.id)

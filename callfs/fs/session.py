@@ -92,7 +92,7 @@ class Session(msgspec.Struct, frozen=True):
         self, path: str, directory_expected: bool = False, admit: read.Admit | None = None
     ) -> Operation[OpenFile]:
         """Open a file for reading. See :func:`callfs.fs.read.open_file`."""
-        return read.open_file(self._context, self.principal, path, directory_expected, admit)
+        return read.open_file(self._context, self.principal, path, directory_expected, admit, is_download=True)
 
     def list_page(
         self, path: str, recursive: bool = False, max_depth: int | None = None, after: str = "", limit: int = 1000

@@ -122,7 +122,7 @@ class TreeReader:
     async def _open(self, inode: Inode) -> OpenFile | None:
         """Open the file at a listed path. Return ``None`` if it is unreadable or has been deleted."""
         try:
-            return await open_file(self._context, self._principal, inode.path)
+            return await open_file(self._context, self._principal, inode.path, is_download=True)
         except PermissionDenied:
             self.unreadable += 1
         except (FileNotFound, NotAFile, NotADirectory):

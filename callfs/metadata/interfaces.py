@@ -303,8 +303,12 @@ class IMetadataStore(Interface):
         :param instance_id: the requesting node for ``localfs``, otherwise ``None``.
         """
 
-    def named_blobs(blob_ids: Sequence[str]) -> Deferred[frozenset[str]]:
-        """Return the subset of ``blob_ids`` that is referenced by an inode or is in the garbage queue."""
+    def named_blobs(blob_ids: Sequence[str], with_garbage: bool = True) -> Deferred[frozenset[str]]:
+        """
+        Return the subset of ``blob_ids`` that is referenced by an inode.
+
+        :param with_garbage: whether to include the blobs in the garbage queue.
+        """
 
     def condemned_blobs(before_at: int, after_id: str = "", limit: int = 1000) -> Deferred[Sequence[str]]:
         """Return a page of the blobs condemned before ``before_at``, sorted by ID."""

@@ -186,9 +186,9 @@ class StoreReads(ABC):
         """Return a page of the garbage queue."""
         return self._page(limit, self.queries.garbage, now, placement_kind, instance_id)
 
-    def named_blobs(self, blob_ids: Sequence[str]) -> Deferred[frozenset[str]]:
-        """Return the subset of ``blob_ids`` that is referenced by an inode or is in the garbage queue."""
-        return self._threaded(self.queries.named_blobs, blob_ids)
+    def named_blobs(self, blob_ids: Sequence[str], with_garbage: bool = True) -> Deferred[frozenset[str]]:
+        """See :meth:`IMetadataStore.named_blobs`."""
+        return self._threaded(self.queries.named_blobs, blob_ids, with_garbage)
 
     def condemned_blobs(self, before_at: int, after_id: str = "", limit: int = 1000) -> Deferred[Sequence[str]]:
         """Return a page of the condemned blobs."""

@@ -11,6 +11,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IReactorTime
 
 from callfs.backends.interfaces import IBlobBackend, IPeers
+from callfs.backends.read_cache.backend import ReadCache
 from callfs.encryption.keys import Key, Keyring
 from callfs.errors import BadRequest, KeyUnavailable, PeerUnavailable
 from callfs.ids import TokenBytes, new_blob_id, new_small_blob_id, with_key_number
@@ -26,7 +27,7 @@ from callfs.runtime.threads import JobRunner, SynchronousRunner
 from callfs.runtime.transfer_memory import TransferMemory
 from callfs.storage.alarms import Alarms
 from callfs.storage.placement.cluster import Cluster
-from callfs.storage.placement.rules import LOCAL_BACKEND, backend_of
+from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND, backend_of
 from callfs.storage.settings import EngineSettings
 from callfs.storage.upload_slots import Slots
 from callfs.telemetry.metrics import Metrics
@@ -137,6 +138,7 @@ class StorageContext:
     :param lower_bound: the function behind :meth:`earliest`, or ``None`` if ``now`` is never in doubt.
     :param credential_clock: the function behind :meth:`credential_time`, or ``None`` in the same case.
     :param recent_metadata: the store's view behind :attr:`recent`, or ``None`` if it has none.
+    :param read_cache: the cache of the bucket's content, which only :attr:`through_cache` reads.
     :param failpoint: a hook called at named points, where a test can terminate the process.
     :param background: the runner for work that must complete even if its caller is cancelled.
     :param jobs: the runner for erasure encoding and decoding.
@@ -168,6 +170,7 @@ class StorageContext:
     memory: TransferMemory
     s3_upload_slots: Slots
     recent_metadata: IMetadataStore | None = None
+    read_cache: ReadCache | None = None
     failpoint: Failpoint = no_failpoint
     background: BackgroundTasks = field(default_factory=BackgroundTasks)
     jobs: JobRunner = field(default_factory=SynchronousRunner)
@@ -187,6 +190,17 @@ class StorageContext:
         if self.recent_metadata is None:
             return self
         return replace(self, metadata=self.recent_metadata, recent_metadata=None, cache=ClusterCache())
+
+    @cached_property
+    def through_cache(self) -> StorageContext:
+        """
+        A context that reads the bucket through the read cache.
+
+        Use it only for content that goes to a client. Its reads prove nothing about what the bucket holds.
+        """
+        if self.read_cache is None:
+            return self
+        return replace(self, backends={**self.backends, S3_BACKEND: self.read_cache.blobs})
 
     @property
     def is_diskless(self) -> bool:

@@ -39,6 +39,9 @@ def report_damaged(context: StorageContext, blob_ids: Iterable[str]) -> list[str
 
     :return: the IDs that this process has not reported within the last minute. The others are ignored.
     """
+    blob_ids = list(blob_ids)
+    if context.read_cache is not None:
+        context.read_cache.stored.discard(blob_ids)  # it has what the bucket has sent
     unreported = context.damage_reports.take_unreported(blob_ids, context.clock.seconds())
     if unreported:
         context.background.run(_mark_reported(context, unreported))

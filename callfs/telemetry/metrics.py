@@ -108,6 +108,13 @@ class Metrics(MetricRegistry):
         self._backend_seconds.export_counts(
             "callfs_backend_ops_total", "Operations on backends.", "backend_type", "operation"
         )
+        self._s3_cache_hits = self._counter(
+            "callfs_s3_cache_hits_total", "Blocks of up to 256 KiB that downloads got without a request to S3."
+        )
+        self._s3_cache_misses = self._counter(
+            "callfs_s3_cache_misses_total", "Blocks that the read cache has fetched from S3."
+        )
+        self._s3_cache_size = self._gauge("callfs_s3_cache_size_bytes", "Disk space that the read cache takes.")
         self._metadata_seconds = self._histograms(
             "callfs_metadata_db_query_duration_seconds",
             "Duration of metadata store operations.",
@@ -434,6 +441,18 @@ class Metrics(MetricRegistry):
     def garbage_queue_length(self, count: int) -> None:
         """Set the number of blobs in the garbage queue."""
         self._garbage_queued.set(count)
+
+    def s3_cache_hit(self) -> None:
+        """Count a block that the read cache has supplied."""
+        self._s3_cache_hits.inc()
+
+    def s3_cache_miss(self) -> None:
+        """Count a block that it has fetched."""
+        self._s3_cache_misses.inc()
+
+    def s3_cache_size(self, used_bytes: Callable[[], int]) -> None:
+        """Set the function that returns its size."""
+        self._s3_cache_size.set_function(used_bytes)
 
     def garbage_deleted(self, backend_type: str, count: int = 1) -> None:
         """Count blobs that were deleted from the garbage queue."""

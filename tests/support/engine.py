@@ -363,10 +363,10 @@ class SteppedStore:
         return await self.inner.with_foreign_entries(directory_ids)
 
     @returns_deferred
-    async def named_blobs(self, blob_ids: Sequence[str]) -> frozenset[str]:
+    async def named_blobs(self, blob_ids: Sequence[str], with_garbage: bool = True) -> frozenset[str]:
         """See :meth:`IMetadataStore.named_blobs`."""
         await self.steps.pass_by("named_blobs")
-        return await self.inner.named_blobs(blob_ids)
+        return await self.inner.named_blobs(blob_ids, with_garbage)
 
     @returns_deferred
     async def record_groups(self, prefix: str) -> Sequence[str]:

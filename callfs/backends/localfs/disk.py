@@ -70,13 +70,13 @@ class Reclaimer:
         cannot fit.
     :param should_reserve_in_steps: returns whether a declared size can fit, but only by displacing history.
     :param low_bytes: returns the free space below which history is purged, given the size of the file system.
-    :param reclaimable_bytes: returns the space that ordinary history occupies, and gives up if a write needs it.
+    :param reclaimable_bytes: returns the space that the read cache and the ordinary history give up for a write.
     """
 
     attempts: Callable[[int], AsyncIterator[None]]
     should_reserve_in_steps: Callable[[int], Awaitable[bool]]
     low_bytes: Callable[[int], int]
-    reclaimable_bytes: Callable[[], Awaitable[int]]
+    reclaimable_bytes: Callable[[], Awaitable[tuple[int, int]]]
 
 
 async def _no_attempts(_wanted_bytes: int) -> AsyncIterator[None]:
@@ -88,7 +88,7 @@ NO_RECLAIMER = Reclaimer(
     attempts=_no_attempts,
     should_reserve_in_steps=lambda _: succeed(False),
     low_bytes=lambda _: 0,
-    reclaimable_bytes=lambda: succeed(0),
+    reclaimable_bytes=lambda: succeed((0, 0)),
 )
 """The reclaimer of offline commands and temporary directories, which purge nothing."""
 

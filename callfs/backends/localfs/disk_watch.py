@@ -119,9 +119,10 @@ class DiskWatch(Service):
 
     async def _update_usage(self, status: _DiskStatus) -> None:
         if status.used_bytes is not None:
-            reclaimable = min(await self._space.reclaimer.reclaimable_bytes(), status.used_bytes)
-            free = int(status.free_bytes) - self._space.min_free_bytes
-            self.usage = DiskUsage(max(0, free), status.used_bytes, max(0, reclaimable + min(0, free)))
+            cached, history = await self._space.reclaimer.reclaimable_bytes()
+            cached = min(cached, status.used_bytes)  # it counts as free, like the kernel's cache in memory
+            free, used = int(status.free_bytes) + cached - self._space.min_free_bytes, status.used_bytes - cached
+            self.usage = DiskUsage(max(0, free), used, max(0, min(history, used) + min(0, free)))
 
     def usage_without_history(self) -> tuple[int, int] | None:
         """Return the available and the used bytes as a client sees them, for which ordinary history is free."""

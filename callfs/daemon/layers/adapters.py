@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from callfs.backends.interfaces import IBlobBackend
+from callfs.backends.read_cache.backend import ReadCache
 from callfs.config.schema import Config
 from callfs.daemon.layers.runtime import Runtime
 from callfs.daemon.metadata import (
@@ -17,6 +18,7 @@ from callfs.daemon.metadata import (
 )
 from callfs.daemon.node_jobs import GetJobs
 from callfs.daemon.process import CLOCK, wall_clock
+from callfs.daemon.read_cache import build_read_cache
 from callfs.daemon.settings import (
     encode_secrets,
 )
@@ -53,6 +55,7 @@ class Adapters:
     :param internal_secrets: the secrets that cluster members authenticate with. A reload updates the list in place.
     :param disk: ``None`` if the node has no local backend.
     :param bucket: ``None`` if the node has no S3 backend.
+    :param read_cache: ``None`` unless the bucket's content is cached.
     :param membership: ``None`` unless the metadata is stored in a Raft cluster.
     :param raw_store: ``store`` without guards and metrics instrumentation.
     :param recent_store: see :attr:`callfs.storage.context.StorageContext.recent`. Only Raft has such a view.
@@ -65,6 +68,7 @@ class Adapters:
     rewind_guard: RewindGuard
     disk: LocalDisk | None
     bucket: SharedBucket | None
+    read_cache: ReadCache | None
     membership: Membership | None
     raw_store: IMetadataStore
     store: IMetadataStore
@@ -134,6 +138,7 @@ def build_adapters(config: Config, runtime: Runtime, failed: Callable[[str], Non
         rewind_guard=rewind_guard,
         disk=disk,
         bucket=bucket,
+        read_cache=build_read_cache(config, runtime, bucket, keyring, jobs),
         membership=membership,
         raw_store=raw_store,
         store=store,

@@ -86,7 +86,7 @@ def build_files(
         thumbnails=Thumbnails(generator, processes.procedure, recent) if config.thumbnails.enabled else None,
     )
     queries = runtime.query_threads()
-    on_key_change = partial(_discard_outdated_thumbnails, cache, context, queries)
+    on_key_change = partial(_discard_outdated_caches, cache, context, queries, jobs)
     return Files(
         filesystem=filesystem,
         thumbnail_cache=cache,
@@ -104,6 +104,7 @@ def _build_context(
     return FileContext(
         metadata=storage.metadata,
         backends=storage.backends,
+        read_cache=storage.read_cache,
         peers=storage.peers,
         keys=storage.keys,
         quotas=storage.quotas,
@@ -154,7 +155,11 @@ def _build_thumbnail_generator(runtime: Runtime, context: FileContext, cache: Ca
     )
 
 
-async def _discard_outdated_thumbnails(cache: Cache, context: FileContext, jobs: ThreadRunner) -> None:
-    """Delete the cache unless it was written under the current key for the disks."""
+async def _discard_outdated_caches(
+    cache: Cache, context: FileContext, threads: ThreadRunner, jobs: GetJobs
+) -> None:
+    """Delete the thumbnails unless they were written under the current key, and the read cache's plaintext."""
     cache.encryption_key = await context.disk_key()
-    await jobs.run(cache.discard_outdated)
+    await threads.run(cache.discard_outdated)
+    if (keeper := jobs().cache_keeper) is not None:
+        await keeper.remove_plaintext()

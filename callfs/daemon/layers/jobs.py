@@ -16,6 +16,7 @@ from callfs.daemon.metadata import (
 )
 from callfs.daemon.node_jobs import Jobs
 from callfs.daemon.process import CLOCK, wall_clock
+from callfs.daemon.read_cache import build_cache_keeper
 from callfs.daemon.rewinds import build_rewind_watch
 from callfs.daemon.settings import (
     scrub_settings,
@@ -24,6 +25,7 @@ from callfs.daemon.space import build_early_purge, build_early_tiering
 from callfs.daemon.storage import (
     SharedBucket,
 )
+from callfs.fs.thumbnails.generator import FindFile
 from callfs.jobs.bucket.archived import ArchiveAlarm
 from callfs.jobs.bucket.location import UnconfiguredBucketWatch
 from callfs.jobs.charges import ChargeJob
@@ -44,6 +46,7 @@ from callfs.jobs.maintenance_lease import MaintenanceLease
 from callfs.jobs.notifications.notifier import Notifier
 from callfs.jobs.older_links import OlderLinksJob
 from callfs.jobs.purge.early_purge import EarlyPurge
+from callfs.jobs.read_cache import CacheKeeper
 from callfs.jobs.redundancy.monitor import Monitor
 from callfs.jobs.redundancy.reconciler import Reconciler
 from callfs.jobs.redundancy.scrubber import Scrubber
@@ -131,9 +134,11 @@ def build_jobs(
     jobs.add("the overload check", overload_watch, stops_first=True)
     jobs.add("the notifier", notifier, stops_first=True)
 
+    if (cache_keeper := build_cache_keeper(config, runtime, storage, disk)) is not None:
+        jobs.add("the read cache", cache_keeper)
     trimmer, dispatcher = _add_feed_jobs(jobs, config, storage, files)
-    early_purge = _add_cleanup_jobs(jobs, config, runtime, adapters, storage, files, trimmer)
-    eraser = _add_erase_jobs(jobs, config, adapters, storage, files, bucket_holds)
+    early_purge = _add_cleanup_jobs(jobs, config, runtime, adapters, storage, files, trimmer, cache_keeper)
+    eraser = _add_erase_jobs(jobs, config, adapters, storage, files, bucket_holds, cache_keeper)
     return Jobs(
         jobs=jobs,
         clock_watch=clock_watch,
@@ -153,6 +158,7 @@ def build_jobs(
         notifier=notifier,
         dispatcher=dispatcher,
         early_purge=early_purge,
+        cache_keeper=cache_keeper,
         eraser=eraser,
         corruption_alarm=CorruptionAlarm(storage),
         archive_alarm=ArchiveAlarm(storage),
@@ -273,8 +279,14 @@ def _add_erase_jobs(
     storage: StorageContext,
     files: Files,
     holds: BucketHolds,
+    cache_keeper: CacheKeeper | None,
 ) -> Eraser:
-    orders = EraseOrders(storage, files.filesystem.uploads, files.thumbnail_generator.remove_outdated)
+    async def clean_caches(find_file: FindFile) -> None:
+        await files.thumbnail_generator.remove_outdated(find_file)
+        if cache_keeper is not None:
+            await cache_keeper.remove_deleted()
+
+    orders = EraseOrders(storage, files.filesystem.uploads, clean_caches)
     jobs.add("the erase orders", orders)
     forwarder = PeerRequestForwarder(adapters.peer_clients.peers, config.server.file_op_timeout)
     eraser = Eraser(files.filesystem.context, orders, forwarder, holds.held_from)
@@ -290,10 +302,11 @@ def _add_cleanup_jobs(
     storage: StorageContext,
     files: Files,
     trimmer: FeedTrimmer,
+    cache_keeper: CacheKeeper | None,
 ) -> EarlyPurge:
     """Add the jobs that free space, and those that finish what a request or an earlier release has left."""
     filesystem, disk, queries = files.filesystem, adapters.disk, runtime.query_threads()
-    early_tiering = build_early_tiering(config, storage, disk, queries)
+    early_tiering = build_early_tiering(config, storage, disk, queries, cache_keeper)
     early_purge = build_early_purge(
         config,
         storage,
@@ -303,6 +316,7 @@ def _add_cleanup_jobs(
         queries,
         trimmer.trim,
         files.thumbnail_cache,
+        cache_keeper,
         early_tiering,
     )
     jobs.add("the cleanup after ended credentials", LeftoversJob(storage, filesystem, early_purge.is_disk_low))

@@ -24,6 +24,7 @@ def build_storage(config: Config, runtime: Runtime, adapters: Adapters, jobs: Ge
         metadata=adapters.store,
         recent_metadata=adapters.recent_store,
         backends=adapters.backends(),
+        read_cache=adapters.read_cache,
         peers=adapters.peer_clients.peers,
         keys=adapters.keyring,
         quotas=adapters.quotas,

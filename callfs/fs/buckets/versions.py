@@ -123,7 +123,7 @@ class Versions:
         async def find() -> StoredFile:
             return StoredFile(await self.find(principal, path, version_id))
 
-        opened = await open_with_retry(self._context, find, admit)
+        opened = await open_with_retry(self._context, find, admit, is_download=True)
         self._context.metrics.file_operation("read", backend_type(opened.inode))
         return opened
 

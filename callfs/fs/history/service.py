@@ -234,7 +234,7 @@ class History:
         async def find() -> StoredFile:
             return StoredFile((await self.find(principal, path, version)).inode)
 
-        opened = await open_with_retry(self._context, find)
+        opened = await open_with_retry(self._context, find, is_download=True)
         self._context.metrics.file_operation("read", backend_type(opened.inode))
         return opened
 

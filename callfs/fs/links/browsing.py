@@ -96,4 +96,4 @@ async def open_entry(context: FileContext, found: FoundLink, relative: str) -> O
         require_blob(inode)
         return StoredFile(inode)
 
-    return await open_with_retry(context, stored)
+    return await open_with_retry(context, stored, is_download=True)

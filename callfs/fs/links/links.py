@@ -151,7 +151,7 @@ async def open_linked(context: FileContext, tokens: LinkTokens, token: str) -> O
     async def stored() -> StoredFile:
         return StoredFile((await find(context, tokens, token)).inode)
 
-    return await open_with_retry(context, stored)
+    return await open_with_retry(context, stored, is_download=True)
 
 
 async def redeem(context: FileContext, tokens: LinkTokens, token: str) -> OpenFile:

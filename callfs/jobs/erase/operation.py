@@ -189,8 +189,8 @@ class Eraser(Service):
             if (found := await survey(context, principal, path, found)).is_empty:
                 break
 
+        await take_apart_removed_trees(context)  # until then, the read caches would find their blobs referenced
         await issue_orders(context, path, user, with_thumbnails=True)
-        await take_apart_removed_trees(context)
         destroyed_at = context.now()
         nodes = await self._await_nodes(run, destroyed_at)
         pending = [Pending(Obstacle.NODE, f"node {each} has not erased its part yet", node=each) for each in nodes]

@@ -56,7 +56,7 @@ class EraseOrders(PeriodicService):
     """
     The job that carries out this node's orders. The holder of the maintenance lease drops those of forgotten nodes.
 
-    :param clean_cache: deletes this node's thumbnails whose files are gone, and fails unless it has.
+    :param clean_cache: deletes what this node has cached of files that are gone, and fails unless it has.
     """
 
     def __init__(

@@ -33,6 +33,10 @@ class LocalSpace(Protocol):
     def min_free_bytes(self) -> int:
         """The space that writes must leave free."""
 
+    @property
+    def cached_bytes(self) -> int:
+        """The part of the free space that the read cache occupies until it is needed."""
+
     def low_bytes(self) -> Awaitable[int]:
         """Return the space that the background purge keeps free."""
 
@@ -103,11 +107,12 @@ class DiskPurge:
         return verdict
 
     async def judge_declared(self, declared_bytes: int) -> Verdict:
-        """Grant an upload that can fit, if reserving its whole size now would displace history or garbage."""
+        """Grant an upload that can fit, if reserving its whole size now would displace anything."""
         missing = partial(self._missing, self.min_free_bytes + declared_bytes)
         if (verdict := await self._assess(missing)) is not Verdict.GRANTED:
             return verdict
-        return Verdict.GRANTED if self.candidates.weight > 0 or await missing() > 0 else Verdict.REFUSED
+        is_displacing = self.candidates.weight > 0 or self._disk.cached_bytes > 0 or await missing() > 0
+        return Verdict.GRANTED if is_displacing else Verdict.REFUSED
 
     async def keep_margin(self, is_tiering: bool) -> Verdict:
         """

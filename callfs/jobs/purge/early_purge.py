@@ -53,8 +53,9 @@ class EarlyPurge(PeriodicService):
     The service in a node's main process that frees space.
 
     :param disk: ``None`` if the node has no local backend.
-    :param release_caches: frees the space of caches before any history is purged. Its argument says whether a write
-        has been refused.
+    :param shrink_read_cache: makes the read cache give way for some bytes, and returns whether it has freed any.
+    :param release_caches: frees the space of the other caches before any history is purged. Its argument says
+        whether a write has been refused.
     :param is_tiering: returns whether the early tiering can be expected to restore the disk's margin.
     """
 
@@ -64,6 +65,7 @@ class EarlyPurge(PeriodicService):
         users: Users,
         disk: LocalSpace | None,
         store: StoreTools,
+        shrink_read_cache: Callable[[int], Awaitable[bool]],
         release_caches: Callable[[bool], Awaitable[None]],
         is_tiering: Callable[[], bool],
     ) -> None:
@@ -82,6 +84,7 @@ class EarlyPurge(PeriodicService):
         self._is_tiering = is_tiering
         self._delayed_bytes = 0
         self._may_have_record = True
+        self._shrink_read_cache = shrink_read_cache
         self._release_caches = release_caches
         self._pacer = Pacer(context.clock, self.job.should_stop)
         self._allowance_pacer = Pacer(context.clock, self.job.should_stop)
@@ -96,6 +99,11 @@ class EarlyPurge(PeriodicService):
         """An estimate of the space on this node's disk that ordinary history and replaced blobs would give up."""
         history = 0 if self._disk is None or self._disk.is_sparing else self._disk.candidates.weight
         return history + self._delayed_bytes
+
+    @property
+    def cached_bytes(self) -> int:
+        """The space on this node's disk that the read cache would give up."""
+        return 0 if self._space is None else self._space.cached_bytes
 
     async def is_disk_low(self) -> bool:
         """Return whether this node's disk has less free space than the background purge aims for."""
@@ -137,6 +145,8 @@ class EarlyPurge(PeriodicService):
         if context.clock.seconds() > refused_seconds + MAX_WAIT_FRACTION * context.settings.file_op_timeout_seconds:
             return Verdict.LATER  # the write has given up
         self._pacer.check()
+        if request.resource is not Resource.DECLARED and await self._shrink_read_cache(request.size):
+            return Verdict.GRANTED  # a write that still lacks space asks again
         if request.resource in (Resource.DISK, Resource.METADATA):
             await self._release_caches(True)
         has_history = await self._collector.look_for_history()
@@ -188,6 +198,7 @@ class EarlyPurge(PeriodicService):
         await self._in_background(self._traces.keep_limit)
 
     async def _keep_margins(self) -> None:
+        await self._shrink_read_cache(0)
         await self._release_caches(False)
         verdict = Verdict.GRANTED if self._disk is None else await self._disk.keep_margin(self._is_tiering())
         await self._store.keep_margin(verdict)

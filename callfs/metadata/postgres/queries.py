@@ -52,7 +52,7 @@ _APPLIED_COMMANDS = """SELECT extract(epoch FROM now())::float8,
 GARBAGE_OF_INSTANCE = _GARBAGE.format(instance="instance_id = %s")
 GARBAGE_OF_ALL = _GARBAGE.format(instance="instance_id IS NULL")
 NAMED_BLOBS = f"""SELECT blob_id FROM callfs_blobs WHERE blob_id = ANY(%(ids)s) AND kind <> '{ERASURE_KIND}'
-    UNION SELECT blob_id FROM callfs_garbage WHERE blob_id = ANY(%(ids)s)"""
+    UNION SELECT blob_id FROM callfs_garbage WHERE blob_id = ANY(%(ids)s) AND %(with_garbage)s"""
 WITH_FOREIGN_ENTRIES = (
     "SELECT replace(id::text, '-', '') FROM callfs_tree WHERE id = ANY(%s::uuid[]) AND others > 0"
 )
@@ -202,9 +202,9 @@ def with_foreign_entries(connection: Connection, directory_ids: Sequence[str]) -
     return frozenset(row[0] for row in rows)
 
 
-def named_blobs(connection: Connection, blob_ids: Sequence[str]) -> frozenset[str]:
-    """Return the subset of ``blob_ids`` that an inode references or the garbage queue contains."""
-    rows = connection.execute(NAMED_BLOBS, {"ids": list(blob_ids)}).fetchall()
+def named_blobs(connection: Connection, blob_ids: Sequence[str], with_garbage: bool = True) -> frozenset[str]:
+    """See :meth:`IMetadataStore.named_blobs`."""
+    rows = connection.execute(NAMED_BLOBS, {"ids": list(blob_ids), "with_garbage": with_garbage}).fetchall()
     return frozenset(row[0] for row in rows)
 
 

@@ -175,14 +175,13 @@ class RedisQueries:
     async def select(self, selection: Selection, owner: str | None, limit: int) -> None:
         """Report that there is no index. The scripts of older nodes would not maintain one."""
 
-    async def named_blobs(self, blob_ids: Sequence[str]) -> frozenset[str]:
-        """Return the subset of ``blob_ids`` that an inode references or the garbage queue contains."""
+    async def named_blobs(self, blob_ids: Sequence[str], with_garbage: bool = True) -> frozenset[str]:
+        """See :meth:`IMetadataStore.named_blobs`."""
         referenced: set[str] = set()
         for start in range(0, len(blob_ids), _BLOB_LOOKUP_BATCH_SIZE):
             batch = blob_ids[start : start + _BLOB_LOOKUP_BATCH_SIZE]
-            referenced.update(
-                blob_id.decode() for blob_id in decode_reply(await self._run_script(PAGES, "named", *batch))
-            )
+            reply = await self._run_script(PAGES, "named", int(with_garbage), *batch)
+            referenced.update(blob_id.decode() for blob_id in decode_reply(reply))
         return frozenset(referenced)
 
     async def condemned_blobs(self, before_at: int, after_id: str, limit: int) -> Sequence[str]:

@@ -397,9 +397,11 @@ def with_foreign_entries(connection: sqlite3.Connection, directory_ids: Sequence
     )
 
 
-def named_blobs(connection: sqlite3.Connection, blob_ids: Sequence[str]) -> frozenset[str]:
-    """Return the subset of ``blob_ids`` that is referenced by an inode or is in the garbage queue."""
-    rows = connection.execute(NAMED_BLOBS, (json.dumps(list(blob_ids)),)).fetchall()
+def named_blobs(
+    connection: sqlite3.Connection, blob_ids: Sequence[str], with_garbage: bool = True
+) -> frozenset[str]:
+    """See :meth:`IMetadataStore.named_blobs`."""
+    rows = connection.execute(NAMED_BLOBS, (json.dumps(list(blob_ids)), with_garbage)).fetchall()
     return frozenset(row[0] for row in rows)
 
 

@@ -135,7 +135,7 @@ BLOBS_ON = """SELECT b.blob_id, b.size, b.sha256, p.kind, p.instance_id, b.inode
     WHERE p.instance_id = ? AND b.blob_id > ? ORDER BY b.blob_id LIMIT ?"""
 NAMED_BLOBS = f"""SELECT blob_id FROM json_each(?1) w
     JOIN blobs n ON n.blob_id = w.value AND n.place <> {ERASURE_PLACE}
-    UNION SELECT blob_id FROM json_each(?1) w JOIN garbage g ON g.blob_id = w.value"""
+    UNION SELECT blob_id FROM json_each(?1) w JOIN garbage g ON g.blob_id = w.value WHERE ?2"""
 INODE_OF_BLOB = "SELECT inode_id FROM blobs WHERE blob_id = ?"
 COPIES_ON = """SELECT 1 FROM places p CROSS JOIN blobs b ON b.place = p.number AND b.place > 0
     WHERE p.instance_id = ? LIMIT 1"""

@@ -91,10 +91,10 @@ function reads.with_foreign_entries()
   return frame(reply)
 end
 
-function reads.named()
+function reads.named(with_garbage)
   local reply = {}
-  for i = 3, #ARGV do
-    if holder_of(ARGV[i]) or redis.call('HEXISTS', GARBAGE_BLOBS, ARGV[i]) == 1 then
+  for i = 4, #ARGV do
+    if holder_of(ARGV[i]) or (with_garbage == '1' and redis.call('HEXISTS', GARBAGE_BLOBS, ARGV[i]) == 1) then
       reply[#reply + 1] = ARGV[i]
     end
   end

@@ -1,0 +1,239 @@
+"""Creates and deletes the cache's files, and keeps them within its size. Only the main process does this."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import stat
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
+from typing import Protocol
+
+import msgspec
+
+from callfs.backends.read_cache.files import BLOCKS_DIRECTORY, FILE_NAME, BlockFiles, blob_id_of
+from callfs.backends.read_cache.index import Index
+
+_TAG_NAME = "CACHEDIR.TAG"
+"""The file by which backup tools recognize a cache, as in the Cache Directory Tagging Specification."""
+_TAG = b"Signature: 8a477f597d28d172789f06886806bc55\n# The read cache of CallFS. It can be deleted at any time.\n"
+_OWN_NAMES = frozenset((_TAG_NAME, BLOCKS_DIRECTORY, "lost+found"))
+
+_PAGE_BYTES = 4096
+_FIXED_BYTES = 35 * _PAGE_BYTES
+"""The space of the tag and of the empty directories."""
+_ENTRY_BYTES = 128
+"""The space that a file's name takes in its directory."""
+
+_FILE_MODE = 0o600
+_POPULAR_BIT = stat.S_ISVTX
+"""The sticky bit marks popular files, so that they remain popular after a restart."""
+_CREATE_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
+
+
+class DirectoryRefused(OSError):
+    """The directory has other content, or another node is using it."""
+
+
+class NewFile(msgspec.Struct, frozen=True, array_like=True):
+    """
+    A file to which a process wants to write blocks.
+
+    :param size: its size once it is complete.
+    :param has_first_block: whether they include its first one. If not, they may continue an earlier write.
+    """
+
+    name: str
+    size: int
+    has_first_block: bool
+
+
+class CacheDisk(Protocol):
+    """
+    The disk of a cache. Its methods block.
+
+    :ivar is_shared: whether the node stores anything else on it.
+    :ivar has_blobs: whether that includes its blobs.
+    """
+
+    is_shared: bool
+    has_blobs: bool
+
+    def identify(self) -> None:
+        """Update the attributes. The directory exists."""
+
+    def spare_bytes(self) -> int:
+        """Return the space that the cache may still take, or must give up if it is negative."""
+
+
+def _disk_bytes(size: int) -> int:
+    return size + -size % _PAGE_BYTES + _ENTRY_BYTES
+
+
+class CacheDirectory:
+    """
+    The directory of a cache. Its methods block, must not overlap, and raise ``OSError`` if the disk fails.
+
+    :param max_files: the number of files for which the index has memory.
+    :ivar is_indexing: whether :meth:`refresh` is reading the directory, which can take minutes.
+    """
+
+    def __init__(self, files: BlockFiles, disk: CacheDisk, max_bytes: int, max_files: int) -> None:
+        self.disk = disk
+        self.is_indexing = False
+        self._files = files
+        self._max_bytes = max_bytes - _FIXED_BYTES
+        self._max_files = max_files
+        self._index = Index()
+        self._lock: int | None = None
+        self._indexed: tuple[int | None, ...] = ()
+        """The result of :meth:`_identity` when the index was built."""
+
+    @property
+    def used_bytes(self) -> int:
+        """The space that the files take once they are complete. Any thread may read this."""
+        return self._index.total_bytes
+
+    def refresh(self) -> None:
+        """
+        Lock and index the directory, at the first call and whenever it has been deleted or replaced.
+
+        :raises DirectoryRefused: it has other content, or another node is using it.
+        """
+        if self._lock is not None and self._identity() == self._indexed:
+            return
+        self._index = Index()
+        self._claim()
+        self.disk.identify()
+        identity, self.is_indexing = self._identity(), True
+        try:
+            self._build_index()
+        finally:
+            self.is_indexing = False
+        self._indexed = identity
+
+    def _claim(self) -> None:
+        """Lock the directory, and create what it lacks unless it is read-only."""
+        self.close()
+        path = self._files.directory
+        if not path.exists():
+            path.mkdir(0o700, parents=True)
+        if not path.is_dir():
+            raise DirectoryRefused(f"{path} is not a directory")
+        if foreign := sorted(set(os.listdir(path)) - _OWN_NAMES):
+            raise DirectoryRefused(f"{path} has other content, such as {foreign[0]!r}")
+        self._lock = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        try:
+            fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise DirectoryRefused(f"{path} is in use by another node") from None
+        with suppress(OSError):  # the existing blocks are still read, and the first write reports the error
+            with suppress(FileExistsError):
+                os.mkdir(self._files.blocks_path, 0o700)
+            with open(path / _TAG_NAME, "xb") as tag:
+                tag.write(_TAG)
+
+    def close(self) -> None:
+        """Release the lock, which the exit of the process does too."""
+        descriptor, self._lock, self._indexed = self._lock, None, ()
+        if descriptor is not None:
+            os.close(descriptor)
+
+    def _build_index(self) -> None:
+        found: list[tuple[float, str, int, bool]] = []
+        for each in self._scan():
+            if len(found) < self._max_files:
+                found.append(each)
+            else:
+                self._delete(each[1])
+        found.sort(reverse=True)
+        while found:  # oldest first, while the list gives its memory to the index
+            _, name, size, is_popular = found.pop()
+            self._index.add(name, _disk_bytes(size))
+            if is_popular:
+                self._index.mark_read(name)
+
+    def _identity(self) -> tuple[int | None, ...]:
+        def inode(name: str) -> int | None:
+            with suppress(FileNotFoundError):
+                return os.stat(self._files.directory / name).st_ino
+            return None
+
+        return inode(_TAG_NAME), inode(BLOCKS_DIRECTORY)
+
+    def _scan(self) -> Iterator[tuple[float, str, int, bool]]:
+        """Yield the time, name, size and popularity of each file. Files with other names are left alone."""
+        for subdirectory in self._files.directory.glob(f"{BLOCKS_DIRECTORY}/?"):
+            with suppress(FileNotFoundError, NotADirectoryError), os.scandir(subdirectory) as entries:
+                for entry in entries:
+                    if FILE_NAME.fullmatch(entry.name) and entry.path == self._files.path(entry.name):
+                        with suppress(FileNotFoundError):
+                            status = entry.stat(follow_symlinks=False)
+                            yield status.st_mtime, entry.name, status.st_size, bool(status.st_mode & _POPULAR_BIT)
+
+    def create(self, files: Sequence[NewFile]) -> list[str]:
+        """Make room for some files, create those that do not exist, and return the names of those that fit."""
+        limit = self._limit(0)
+        fitting = [file for file in files if _disk_bytes(file.size) <= limit]
+        self._evict(limit)
+        for file in fitting:
+            self._create(file.name)
+            self._index.add(file.name, _disk_bytes(file.size))
+            if file.has_first_block and self._index.was_evicted(file.name):
+                self.mark_read([file.name])
+            self._evict(limit)
+        return [file.name for file in fitting]
+
+    def _create(self, name: str) -> None:
+        path = self._files.path(name)
+        try:
+            os.close(os.open(path, _CREATE_FLAGS, _FILE_MODE))
+        except FileNotFoundError:
+            for directory in (self._files.blocks_path, os.path.dirname(path)):
+                with suppress(FileExistsError):
+                    os.mkdir(directory, 0o700)
+            os.close(os.open(path, _CREATE_FLAGS, _FILE_MODE))
+
+    def mark_read(self, names: Collection[str]) -> None:
+        """Record that some files have been read again."""
+        for name in names:
+            if self._index.mark_read(name):
+                with suppress(OSError):
+                    os.chmod(self._files.path(name), _FILE_MODE | _POPULAR_BIT)
+
+    def shrink(self, wanted_bytes: int) -> bool:
+        """Evict files until the limits hold with ``wanted_bytes`` to spare, and return whether any were evicted."""
+        before = self.used_bytes
+        while len(self._index) and self.used_bytes > (limit := self._limit(wanted_bytes)):
+            self._evict(limit)  # an incomplete file frees less than its size
+        return self.used_bytes < before
+
+    def _limit(self, wanted_bytes: int) -> int:
+        return max(0, min(self._max_bytes, self.used_bytes + self.disk.spare_bytes() - wanted_bytes))
+
+    def _evict(self, max_bytes: int) -> None:
+        while self.used_bytes > max_bytes or len(self._index) > self._max_files:
+            self._delete(self._index.victim(), is_evicted=True)
+
+    def blob_ids(self) -> list[str]:
+        """Return the IDs of the blobs of which anything is cached. This includes :meth:`refresh`."""
+        try:
+            os.stat(self._files.blocks_path)
+        except (FileNotFoundError, NotADirectoryError):
+            return []  # even if it cannot be created
+        self.refresh()
+        return list({blob_id_of(name) for name in self._index.names()})
+
+    def files_of(self, blob_ids: Collection[str]) -> list[str]:
+        """Return the names of the files of some blobs."""
+        return [name for name in self._index.names() if blob_id_of(name) in blob_ids]
+
+    def delete(self, names: Collection[str]) -> None:
+        """Delete some files."""
+        for name in names:
+            self._delete(name)
+
+    def _delete(self, name: str, is_evicted: bool = False) -> None:
+        with suppress(FileNotFoundError):
+            os.unlink(self._files.path(name))
+        self._index.remove(name, is_evicted)

@@ -1,0 +1,192 @@
+"""Reads an object from the cache, and chooses the ranges to request for the blocks that it lacks."""
+
+from __future__ import annotations
+
+from twisted.internet.defer import CancelledError, Deferred, fail, succeed
+from zope.interface import implementer
+
+from callfs.backends.interfaces import BlobDamaged, BlobMissing, ICachedReader, IRangeReader, ISuspendableReader
+from callfs.backends.read_cache.fetches import SHORT_FETCH_BLOCKS, Fetch, Fetches, OpenRange
+from callfs.backends.read_cache.files import BLOCK_BYTES, Block, blob_id_of, block_count
+from callfs.backends.read_cache.store import BlockStore
+from callfs.errors import PeerUnavailable
+from callfs.model import ByteRange
+from callfs.runtime.deferreds import Mutex, returns_deferred
+from callfs.runtime.downloads import Suspension
+
+FIRST_REQUEST_BLOCKS = 4
+"""How far sequential reads get before all the rest is requested, as without the cache."""
+
+_SHORT_FETCHES = 2
+"""The number of short fetches with which a range starts. Most players leave it within those."""
+
+
+@implementer(ICachedReader, IRangeReader, ISuspendableReader)
+class CacheReader:
+    """
+    A reader for one object. It holds the block that was read last, and at most one fetch.
+
+    Unlike a reader of the bucket, it may fail once the object has been deleted from there.
+    """
+
+    def __init__(self, name: str, open_range: OpenRange, store: BlockStore, fetches: Fetches) -> None:
+        self.size = 0
+        self._name = name
+        self._open_range = open_range
+        self._store = store
+        self._fetches = fetches
+        self._fetch: Fetch | None = None
+        self._waiter: Deferred[Block] | None = None
+        self._lock = Mutex()
+        self._index, self._data = -1, b""
+        self._announced = range(0)  # block indexes, like the following
+        self._run_start = 0  # where the sequential reads have begun
+        self._has_hit = False
+        self._fetch_count = 0
+        self._closed = False
+
+    async def open(self, span: ByteRange, is_range: bool) -> None:
+        """
+        Read the first block of ``span``, which also reveals the size. Call this first.
+
+        :param is_range: whether ``span`` is all that will be read, instead of the start of an unknown amount.
+        :raises BlobMissing: the block is not cached, and the object does not exist.
+        """
+        if is_range:
+            self.announce(span)
+        self._run_start = index = span.start // BLOCK_BYTES
+        block = await self._get(index, block_count(span.end))
+        self.size, self._index, self._data = block.object_size, index, block.data
+
+    def announce(self, span: ByteRange) -> None:
+        self._announced = range(span.start // BLOCK_BYTES, block_count(span.end))
+        self._fetch_count = 0
+
+    def read(self, offset: int, length: int) -> Deferred[bytes]:
+        if self._closed:
+            return fail(ValueError("the reader is closed"))
+        end = min(offset + length, self.size)
+        return self._lock.run(self._read, offset, end) if offset < end else succeed(b"")
+
+    def read_cached(self, offset: int, length: int) -> bytes:
+        """See :meth:`ICachedReader.read_cached`."""
+        end, parts = min(offset + length, self.size), []
+        while offset < end and not self._closed and not self._lock.locked and self._load_now(offset // BLOCK_BYTES):
+            parts.append(self._slice(offset, end))
+            offset += len(parts[-1])
+        return b"".join(parts)
+
+    @returns_deferred
+    async def _read(self, offset: int, end: int) -> bytes:
+        parts = []
+        while offset < end:
+            if not self._load_now(offset // BLOCK_BYTES):
+                await self._load(offset // BLOCK_BYTES, block_count(end))
+            parts.append(self._slice(offset, end))
+            offset += len(parts[-1])
+        return b"".join(parts)
+
+    def _slice(self, offset: int, end: int) -> bytes:
+        start = self._index * BLOCK_BYTES
+        return self._data[offset - start : end - start]
+
+    def _load_now(self, index: int) -> bool:
+        """Make a block the current one if it is in memory, and return whether it is."""
+        if index == self._index and self._data:
+            return True
+        if self._fetch is not None and self._fetch.is_near(index):
+            return False
+        if (block := self._store.get_now(self._name, index)) is None or block.object_size != self.size:
+            return False
+        self._count_hit(index)
+        self._move_to(index)
+        self._data = block.data
+        return True
+
+    async def _load(self, index: int, read_end: int) -> None:
+        self._move_to(index)
+        try:
+            block = await self._get(index, self._request_end(index, read_end))
+        except BlobMissing:
+            # It may have been deleted in the meantime. If it is lost instead, the next reader finds that out.
+            self._store.discard([blob_id_of(self._name)])
+            raise PeerUnavailable("The content is temporarily unreadable.") from None
+        if block.object_size != self.size:
+            raise BlobDamaged
+        self._data = block.data
+
+    def _move_to(self, index: int) -> None:
+        if index not in (self._index, self._index + 1):
+            self._run_start = index
+        self._index, self._data = index, b""
+
+    def _request_end(self, index: int, read_end: int) -> int:
+        """Return where a new request should end. An unknown range counts as short until it proves long."""
+        if index in self._announced:
+            end = self._announced.stop
+        elif index == self._run_start:
+            end = read_end
+        elif index < self._run_start + FIRST_REQUEST_BLOCKS:
+            end = self._run_start + FIRST_REQUEST_BLOCKS
+        else:
+            end = block_count(self.size)
+        return min(max(end, read_end), block_count(self.size))
+
+    async def _get(self, index: int, end: int) -> Block:
+        """Return a block from the cache, from a running fetch, or from a new one that ends by ``end``."""
+        if (fetch := self._fetches.find(self._name, index)) is None:
+            # An aborted request wastes all that is under way, so a reader that seems to seek makes short ones.
+            if (self._announced or self._has_hit) and self._fetch_count < _SHORT_FETCHES and self._store.is_filling:
+                end = min(end, index + SHORT_FETCH_BLOCKS)
+            found = self._store.get_now(self._name, index) or await self._store.get(self._name, index, end)
+            if isinstance(found, Block):
+                self._count_hit(index)
+                return found
+            if self._closed:
+                raise PeerUnavailable("The read was aborted.")
+            if (fetch := self._fetches.find(self._name, index)) is None:
+                self._fetch_count += 1
+                fetch = self._fetches.start(self._name, index, found, self._open_range)
+        return await self._receive(fetch, index)
+
+    async def _receive(self, fetch: Fetch, index: int) -> Block:
+        if fetch is not self._fetch:
+            fetch.readers += 1
+            self._leave_fetch(may_complete=True)
+            self._fetch = fetch
+        if fetch.is_awaited(index):
+            self._store.count_hit(self._name, index)
+        self._waiter = fetch.get(index)
+        try:
+            return await self._waiter
+        except CancelledError:
+            if self._closed:
+                raise PeerUnavailable("The read was aborted.") from None
+            raise
+        finally:
+            self._waiter = None
+
+    def _count_hit(self, index: int) -> None:
+        self._has_hit = True
+        self._store.count_hit(self._name, index)
+
+    def _leave_fetch(self, may_complete: bool) -> None:
+        fetch, self._fetch = self._fetch, None
+        if fetch is not None:
+            self._fetches.leave(fetch, may_complete)
+
+    def suspend(self) -> Suspension:
+        was_fetching = self._fetch is not None and self._fetch.is_near(self._fetch.position)
+        self._leave_fetch(may_complete=False)
+        self._data = b""
+        return Suspension.CLOSED if was_fetching else Suspension.KEPT_OPEN
+
+    def fileno(self) -> int | None:
+        return None
+
+    def close(self) -> None:
+        """See :meth:`IBlobReader.close`. A read that waits for the bucket fails."""
+        self._closed, self._data = True, b""
+        if self._waiter is not None:
+            self._waiter.cancel()
+        self._leave_fetch(may_complete=True)

@@ -1,0 +1,206 @@
+"""The main process's part of :mod:`callfs.backends.read_cache`: it decides which files the cache may have."""
+
+from __future__ import annotations
+
+import errno
+import math
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from typing import ParamSpec, TypeVar
+
+import msgspec
+from twisted.logger import Logger
+
+from callfs.backends.read_cache.directory import CacheDirectory, DirectoryRefused, NewFile
+from callfs.backends.read_cache.files import blob_id_of
+from callfs.backends.read_cache.store import Report
+from callfs.backends.read_cache.threads import CacheThreads
+from callfs.errors import CallFSError, ServiceUnavailable, StartupError
+from callfs.ids import key_number
+from callfs.jobs.services import new_job
+from callfs.runtime.deferreds import Mutex, returns_deferred, shielded, with_timeout
+from callfs.runtime.periodic_job import PeriodicService
+from callfs.storage.context import StorageContext
+
+INTERVAL_SECONDS = 30.0
+
+_PAGE_SIZE = 1000
+_MAX_BLOBS_PER_RUN = 10_000
+_RUNS_PER_PASS = 10
+"""A cache with more blobs is checked in this many runs, which spreads the load on the metadata store."""
+_STARTUP_SECONDS = 2.0
+"""How long the startup waits for the index. Cached blocks are served without it, but no new ones are kept."""
+_WARNING_INTERVAL_SECONDS = 86400.0
+
+_log = Logger()
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class CacheKeeper(PeriodicService):
+    """
+    The service that handles the reports of the node's processes, and removes deleted content from the cache.
+
+    :param thread: the single thread in which ``directory`` is used.
+    """
+
+    def __init__(self, context: StorageContext, directory: CacheDirectory, thread: CacheThreads) -> None:
+        super().__init__(new_job(context, "s3_cache", "s3_cache", "janitor_failed", self._run, INTERVAL_SECONDS))
+        self._context = context
+        self._directory = directory
+        self._thread = thread
+        self._lock = Mutex()
+        """Held from the check of a blob to the creation of its file, so that a removal sees every checked file."""
+        self._in_use: set[str] = set()
+        """The blobs that have been read since the last run."""
+        self._run_count = 0
+        self._warned_seconds = -math.inf
+
+    @property
+    def bytes_on_data_disk(self) -> int:
+        """The space that the cache takes from the node's blobs. It counts as free, because it gives way."""
+        return self._directory.used_bytes if self._directory.disk.has_blobs else 0
+
+    async def open(self) -> None:
+        """
+        Lock the directory and start indexing it. A disk that fails only causes a warning.
+
+        :raises StartupError: the directory has other content, or another node is using it.
+        """
+        opening = shielded(self._open())
+        with suppress(TimeoutError):
+            await with_timeout(opening, _STARTUP_SECONDS, self._context.clock, TimeoutError)
+
+    @returns_deferred
+    async def _open(self) -> None:
+        try:
+            await self._call(self._directory.shrink, 0)
+        except DirectoryRefused as error:
+            raise StartupError(f"{error}; choose an empty directory for backend.s3_cache_path") from None
+        except OSError as error:
+            self._warn_about(error)
+
+    async def _call(self, method: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """Call a method of the directory, once its index is up to date."""
+
+        def call() -> T:
+            self._directory.refresh()
+            return method(*args, **kwargs)
+
+        return await self._thread.run(call)
+
+    # Reports
+
+    @returns_deferred
+    async def handle(self, data: bytes) -> bytes:
+        """Handle an encoded :class:`Report`. This never fails."""
+        report = msgspec.msgpack.decode(data, type=Report)
+        if report.error:
+            self._warn(report.error)
+        self._in_use.update(map(blob_id_of, report.read))
+        created: list[str] | None = None
+        try:
+            async with self._lock:
+                report.new = await self._allowed_files(report)
+                created = await self._call(self._apply, report)
+        except OSError as error:
+            self._warn_about(error)
+        return msgspec.msgpack.encode(created)
+
+    async def _allowed_files(self, report: Report) -> list[NewFile]:
+        """Return the new files whose blobs still exist. A download can outlast the erasure of its file."""
+        try:
+            unwanted = await self._unwanted(self._context, sorted({blob_id_of(file.name) for file in report.new}))
+        except CallFSError:
+            return []
+        return [file for file in report.new if blob_id_of(file.name) not in unwanted]
+
+    def _apply(self, report: Report) -> list[str]:
+        directory = self._directory
+        directory.delete(report.damaged)
+        if report.discarded:
+            directory.delete(directory.files_of(report.discarded))
+        directory.mark_read(report.read)  # before they can be evicted
+        created = directory.create(report.new) if report.new else []
+        directory.mark_read(report.read.intersection(created))
+        return created
+
+    def _warn_about(self, error: OSError) -> None:
+        if not (error.errno == errno.ETIMEDOUT and self._directory.is_indexing):
+            self._context.metrics.error("s3_cache", "failed")
+            self._warn(str(error))
+
+    def _warn(self, reason: str) -> None:
+        if (seconds := self._context.clock.seconds()) >= self._warned_seconds + _WARNING_INTERVAL_SECONDS:
+            self._warned_seconds = seconds
+            _log.warn(
+                "the cache in backend.s3_cache_path failed: {reason}; downloads use the bucket instead. Further "
+                "failures within a day are only counted in callfs_errors_total",
+                event="s3_cache_failed",
+                reason=reason,
+            )
+
+    # Removal
+
+    async def release_space(self, wanted_bytes: int) -> bool:
+        """Give way for a write of some bytes to the node's disk, and return whether that has freed any space."""
+        try:
+            return self._directory.disk.is_shared and await self._call(self._directory.shrink, wanted_bytes)
+        except OSError as error:
+            self._warn_about(error)
+            return False
+
+    async def remove_deleted(self) -> None:
+        """
+        Remove every blob that no file references, even if it is being downloaded.
+
+        :raises callfs.errors.CallFSError: some may remain.
+        """
+        try:
+            await self._remove_unwanted(self._context, await self._blob_ids())
+        except OSError as error:
+            raise ServiceUnavailable(f"the cache in backend.s3_cache_path cannot be cleaned: {error}") from None
+
+    async def remove_plaintext(self) -> None:
+        """Remove the plaintext blobs if encryption is enabled. After a failure, the next run tries again."""
+        try:
+            if (await self._context.encryption()).active:
+                await self._remove({each for each in await self._blob_ids() if not key_number(each)})
+        except OSError as error:
+            self._warn_about(error)
+
+    async def _run(self) -> None:
+        in_use, self._in_use = self._in_use, set()
+        self._run_count += 1
+        try:
+            await self._call(self._directory.shrink, 0)
+            blob_ids = await self._blob_ids()
+            if len(blob_ids) > _MAX_BLOBS_PER_RUN:
+                blob_ids = [each for each in blob_ids if (hash(each) + self._run_count) % _RUNS_PER_PASS == 0]
+            # A running download may be the last chance to get content that the bucket has deleted.
+            idle = [each for each in blob_ids if each not in in_use and each not in self._in_use]
+            await self._remove_unwanted(self._context.recent, idle)
+        except OSError as error:
+            self._warn_about(error)
+
+    async def _blob_ids(self) -> list[str]:
+        async with self._lock:
+            return await self._thread.run(self._directory.blob_ids)
+
+    async def _remove_unwanted(self, context: StorageContext, blob_ids: Sequence[str]) -> None:
+        await self._remove(await self._unwanted(context, blob_ids))
+
+    async def _remove(self, blob_ids: Collection[str]) -> None:
+        names = await self._call(self._directory.files_of, blob_ids) if blob_ids else []
+        for start in range(0, len(names), _PAGE_SIZE):
+            await self._call(self._directory.delete, names[start : start + _PAGE_SIZE])
+
+    async def _unwanted(self, context: StorageContext, blob_ids: Sequence[str]) -> set[str]:
+        """Return the blobs that no file references, and with encryption also those that are plaintext."""
+        unwanted = set[str]()
+        for start in range(0, len(blob_ids), _PAGE_SIZE):
+            page = blob_ids[start : start + _PAGE_SIZE]
+            unwanted |= set(page) - await context.metadata.named_blobs(page, with_garbage=False)
+        if blob_ids and (await self._context.encryption()).active:
+            unwanted.update(each for each in blob_ids if not key_number(each))
+        return unwanted
