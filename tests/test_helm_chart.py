@@ -1,18 +1,24 @@
-"""The checks of the Helm chart that need no Helm. ``tests/manual/test_kubernetes.py`` has the others."""
+"""The checks of the Helm chart that need no API server. ``tests/manual/test_kubernetes.py`` has the others."""
 
 from __future__ import annotations
 
 import json
+import os
 import re
+import secrets
+import shutil
+import subprocess
+import sys
 
 import pytest
 import yaml
 from jsonschema import Draft7Validator
 
 import callfs
-from callfs.config.schema import VALUE_TYPES
+from callfs.config.loader import load
+from callfs.config.schema import GIB, MIB, VALUE_TYPES
 from etc.dev.check_release import chart_problems
-from tests.support.helm_chart import ACCEPTED, CHART, REFUSED
+from tests.support.helm_chart import ACCEPTED, CACHED, CHART, REFUSED, STATELESS
 
 SCHEMA = json.loads((CHART / "values.schema.json").read_text())
 DEFAULTS = yaml.safe_load((CHART / "values.yaml").read_text())
@@ -72,3 +78,71 @@ def test_version_is_that_of_the_package():
     version, app_version = chart_problems("99.0.0.dev1", chart)
     assert "99.0.0-dev1" in version
     assert "99.0.0.dev1" in app_version
+
+
+@pytest.mark.full
+@pytest.mark.tools
+class TestReadCache:
+    @pytest.fixture(autouse=True)
+    def _directory(self, tmp_path):
+        self.directory = tmp_path
+
+    def template(self, values):
+        helm = shutil.which("helm", path=os.pathsep.join([f"{sys.prefix}/kubernetes/bin", *os.get_exec_path()]))
+        assert helm, f"helm is missing: run 'etc/dev/require-kubernetes {sys.prefix}'"
+        return subprocess.run(
+            [helm, "template", "callfs", CHART, "--values", "-"],
+            env={"HOME": str(self.directory)},
+            input=json.dumps(values),
+            capture_output=True,
+            text=True,
+            timeout=60,
+        )
+
+    def render(self, values):
+        """Return a node's backend settings as it loads them, and the specification of its pod."""
+        done = self.template(values)
+        assert done.returncode == 0, done.stderr
+        objects = {each["kind"]: each for each in yaml.safe_load_all(done.stdout)}
+        files = {name: secrets.token_hex(16) for name in objects["Secret"]["data"]}
+        files |= objects["ConfigMap"]["data"] | {"postgres-dsn": "postgresql://localhost/callfs"}
+        for name, text in files.items():
+            (self.directory / name).write_text(text)
+        config = load(self.directory / "config.yaml", {}, self.directory).config
+        return config.backend, objects["Deployment"]["spec"]["template"]["spec"]
+
+    def test_off_by_default(self):
+        backend, pod = self.render(STATELESS)
+        assert backend.s3_cache_path is None
+        assert pod["containers"][0]["resources"] == DEFAULTS["resources"]
+
+    @pytest.mark.parametrize(
+        ("size", "size_bytes", "limit"),
+        [("10Gi", 10 * GIB, "11520Mi"), ("1.5Ti", 1536 * GIB, "1730406Mi"), ("1M", MIB, "257Mi")],
+    )
+    def test_volume_and_request_exceed_the_size(self, size, size_bytes, limit):
+        backend, pod = self.render(STATELESS | {"readCache": {"enabled": True, "size": size}})
+        (container,) = pod["containers"]
+        mounts = {each["mountPath"]: each["name"] for each in container["volumeMounts"]}
+        assert backend.s3_cache_size == size_bytes
+        assert {"name": mounts[str(backend.s3_cache_path)], "emptyDir": {"sizeLimit": limit}} in pod["volumes"]
+        assert container["resources"]["requests"] == DEFAULTS["resources"]["requests"] | {
+            "ephemeral-storage": limit
+        }
+
+    @pytest.mark.parametrize("kind", ["requests", "limits"])
+    def test_explicit_ephemeral_storage_is_kept(self, kind):
+        resources = {kind: {"ephemeral-storage": 20 * 10**9}}
+        _, pod = self.render(CACHED | {"resources": resources})
+        assert pod["containers"][0]["resources"] == merged(DEFAULTS["resources"], resources)
+
+    @pytest.mark.parametrize(
+        ("message", "values"),
+        [
+            ("needs a bucket", {"readCache": {"enabled": True}}),
+            ("s3_cache_size conflicts", CACHED | {"config": {"backend": {"s3_cache_size": "1TiB"}}}),
+            ("above 11520Mi", CACHED | {"resources": {"limits": {"ephemeral-storage": "12G"}}}),
+        ],
+    )
+    def test_refused(self, message, values):
+        assert message in self.template(values).stderr

@@ -8,6 +8,8 @@ CHART = ROOT / "etc/helm/callfs"
 
 STATELESS = {"mode": "stateless", "postgres": {"existingSecret": "database"}, "objectStore": {"bucket": "content"}}
 
+CACHED = STATELESS | {"readCache": {"enabled": True}}
+
 OPTIONS = {
     "image": {"repository": "team/callfs", "tag": "custom", "pullPolicy": "Always"},
     "imagePullSecrets": [{"name": "registry"}],
@@ -43,6 +45,7 @@ ACCEPTED = {
     "existing claim": {"persistence": {"existingClaim": "files"}, "replicas": 0},
     "stateless": STATELESS,
     "stateless with options": STATELESS | OPTIONS | {"replicas": 8, "podIPFamily": "IPv6"},
+    "stateless with a read cache": CACHED,
     "autoscaled": STATELESS | {"replicas": "external"},
     "stateless with TLS": STATELESS | {"tls": {"existingSecret": "tls", "skipPeerVerification": True}},
 }
@@ -71,6 +74,7 @@ REFUSED = [
     ("existingClaim", STATELESS | {"persistence": {"existingClaim": "files"}}),
     ("size", {"persistence": {"existingClaim": "files", "size": "1Ti"}}),
     ("skipPeerVerification", STATELESS | {"tls": {"existingSecret": "tls"}}),
+    ("size", STATELESS | {"readCache": {"enabled": True, "size": "10GiB"}}),
     ("service", {"service": {"type": "LoadBalancer"}}),
     ("host", {"ingress": {"enabled": True}, "trustedProxies": ["10.42.0.1"]}),
     ("trustedProxies", {"ingress": {"enabled": True, "host": "files.example.org"}}),

@@ -80,6 +80,14 @@ objectStore:
   # provider can read these paths unless CallFS encrypts the content.
   labels: true
 
+# Let each stateless node keep downloaded content on its machine's disk. A new pod starts with an empty cache.
+# The emptyDir's limit is the size plus a tenth plus 256Mi, and the pod requests that much ephemeral-storage unless
+# resources has a request or limit for it. For another kind of volume, leave this off, and use extraVolumes with
+# s3_cache_path and s3_cache_size in config.backend. Nodes cannot share a cache.
+readCache:
+  enabled: false
+  size: 10Gi
+
 # The URL in share links. Defaults to that of the ingress, or else to that of the Service.
 externalUrl: ""
 

@@ -49,5 +49,9 @@ backend:
   s3_secret_key: {file: s3-secret-key}
   {{- end }}
   {{- end }}
+  {{- if (.Values.readCache).enabled }}
+  s3_cache_path: /var/cache/callfs
+  s3_cache_size: {{ include "callfs.mebibytes" .Values.readCache.size }}MiB
+  {{- end }}
 {{- end }}
 {{- end -}}

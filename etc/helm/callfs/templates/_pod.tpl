@@ -32,10 +32,6 @@ securityContext:
   readOnlyRootFilesystem: true
   capabilities:
     drop: [ALL]
-{{- with .Values.resources }}
-resources:
-  {{- toYaml . | nindent 2 }}
-{{- end }}
 {{- end -}}
 
 {{/* The mounts of "callfs.volumes". */}}
@@ -43,12 +39,15 @@ resources:
 - {name: config, mountPath: /etc/callfs, readOnly: true}
 - {name: data, mountPath: /var/lib/callfs}
 - {name: tmp, mountPath: /tmp}
+{{- if (.Values.readCache).enabled }}
+- {name: callfs-cache, mountPath: /var/cache/callfs}
+{{- end }}
 {{- with .Values.extraVolumeMounts }}
 {{- toYaml . | nindent 0 }}
 {{- end }}
 {{- end -}}
 
-{{/* The configuration with its secrets, the data, and scratch space. */}}
+{{/* The configuration with its secrets, the data, scratch space, and the read cache, which jobs leave empty. */}}
 {{- define "callfs.volumes" -}}
 - name: config
   projected:
@@ -92,6 +91,11 @@ resources:
   {{- end }}
 - name: tmp
   emptyDir: {}
+{{- if (.Values.readCache).enabled }}
+- name: callfs-cache
+  emptyDir:
+    sizeLimit: {{ include "callfs.cacheVolumeMebibytes" . }}Mi
+{{- end }}
 {{- with .Values.extraVolumes }}
 {{- toYaml . | nindent 0 }}
 {{- end }}

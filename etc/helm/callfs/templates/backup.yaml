@@ -83,6 +83,10 @@ spec:
           containers:
             - name: {{ $command }}
               {{- include "callfs.containerFields" $ | nindent 14 }}
+              {{- with $.Values.resources }}
+              resources:
+                {{- toYaml . | nindent 16 }}
+              {{- end }}
               workingDir: /etc/callfs
               args:
                 - {{ $command }}

@@ -20,6 +20,7 @@
 {{- if eq (toString .Values.enabled) "false" -}}
 {{- fail (printf "To disable this chart, add 'condition: %s.enabled' to the parent's dependency." .Chart.Name) -}}
 {{- end -}}
+{{- include "callfs.checkCache" . -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:

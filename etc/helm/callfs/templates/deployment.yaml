@@ -49,6 +49,10 @@ spec:
       containers:
         - name: callfs
           {{- include "callfs.containerFields" . | nindent 10 }}
+          {{- with include "callfs.nodeResources" . | fromYaml }}
+          resources:
+            {{- toYaml . | nindent 12 }}
+          {{- end }}
           # A config.yaml on the volume must not take precedence, for the node or for "kubectl exec".
           args: [server, --config, /etc/callfs/config.yaml]
           workingDir: /etc/callfs
