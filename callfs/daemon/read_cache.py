@@ -9,8 +9,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import cast
 
-from twisted.internet.defer import Deferred
-
 from callfs.backends.encrypted.backend import encrypted_backend
 from callfs.backends.instrumented import instrumented_backend
 from callfs.backends.interfaces import IBlobBackend
@@ -48,15 +46,16 @@ def build_read_cache(
     if bucket is None or (path := config.backend.s3_cache_path) is None:
         return None
 
-    def handle_report(report: bytes) -> Deferred[bytes]:
-        keeper = jobs().cache_keeper
-        assert keeper is not None
-        return keeper.handle(report)
+    def keeper() -> CacheKeeper:
+        built = jobs().cache_keeper
+        assert built is not None
+        return built
 
     buffer_bytes = runtime.budget.cache_buffer_bytes
     store = BlockStore(
         BlockFiles(path),
-        runtime.processes.procedure("s3_cache", handle_report),
+        runtime.processes.procedure("s3_cache", lambda report: keeper().handle(report)),
+        lambda file: keeper().directory.may_have(file),
         readers=_threads(runtime, _READER_THREADS, READ_TIMEOUT_SECONDS),
         writer=_threads(runtime, 1, WRITE_TIMEOUT_SECONDS),
         clock=runtime.reactor,

@@ -47,7 +47,7 @@ class CacheKeeper(PeriodicService):
     def __init__(self, context: StorageContext, directory: CacheDirectory, thread: CacheThreads) -> None:
         super().__init__(new_job(context, "s3_cache", "s3_cache", "janitor_failed", self._run, INTERVAL_SECONDS))
         self._context = context
-        self._directory = directory
+        self.directory = directory
         self._thread = thread
         self._lock = Mutex()
         """Held from the check of a blob to the creation of its file, so that a removal sees every checked file."""
@@ -59,7 +59,7 @@ class CacheKeeper(PeriodicService):
     @property
     def bytes_on_data_disk(self) -> int:
         """The space that the cache takes from the node's blobs. It counts as free, because it gives way."""
-        return self._directory.used_bytes if self._directory.disk.has_blobs else 0
+        return self.directory.used_bytes if self.directory.disk.has_blobs else 0
 
     async def open(self) -> None:
         """
@@ -74,7 +74,7 @@ class CacheKeeper(PeriodicService):
     @returns_deferred
     async def _open(self) -> None:
         try:
-            await self._call(self._directory.shrink, 0)
+            await self._call(self.directory.shrink, 0)
         except DirectoryRefused as error:
             raise StartupError(f"{error}; choose an empty directory for backend.s3_cache_path") from None
         except OSError as error:
@@ -84,7 +84,7 @@ class CacheKeeper(PeriodicService):
         """Call a method of the directory, once its index is up to date."""
 
         def call() -> T:
-            self._directory.refresh()
+            self.directory.refresh()
             return method(*args, **kwargs)
 
         return await self._thread.run(call)
@@ -116,7 +116,7 @@ class CacheKeeper(PeriodicService):
         return [file for file in report.new if blob_id_of(file.name) not in unwanted]
 
     def _apply(self, report: Report) -> list[str]:
-        directory = self._directory
+        directory = self.directory
         directory.delete(report.damaged)
         if report.discarded:
             directory.delete(directory.files_of(report.discarded))
@@ -126,7 +126,7 @@ class CacheKeeper(PeriodicService):
         return created
 
     def _warn_about(self, error: OSError) -> None:
-        if not (error.errno == errno.ETIMEDOUT and self._directory.is_indexing):
+        if not (error.errno == errno.ETIMEDOUT and self.directory.is_indexing):
             self._context.metrics.error("s3_cache", "failed")
             self._warn(str(error))
 
@@ -145,7 +145,7 @@ class CacheKeeper(PeriodicService):
     async def release_space(self, wanted_bytes: int) -> bool:
         """Give way for a write of some bytes to the node's disk, and return whether that has freed any space."""
         try:
-            return self._directory.disk.is_shared and await self._call(self._directory.shrink, wanted_bytes)
+            return self.directory.disk.is_shared and await self._call(self.directory.shrink, wanted_bytes)
         except OSError as error:
             self._warn_about(error)
             return False
@@ -173,7 +173,7 @@ class CacheKeeper(PeriodicService):
         in_use, self._in_use = self._in_use, set()
         self._run_count += 1
         try:
-            await self._call(self._directory.shrink, 0)
+            await self._call(self.directory.shrink, 0)
             blob_ids = await self._blob_ids()
             if len(blob_ids) > _MAX_BLOBS_PER_RUN:
                 blob_ids = [each for each in blob_ids if (hash(each) + self._run_count) % _RUNS_PER_PASS == 0]
@@ -185,15 +185,15 @@ class CacheKeeper(PeriodicService):
 
     async def _blob_ids(self) -> list[str]:
         async with self._lock:
-            return await self._thread.run(self._directory.blob_ids)
+            return await self._thread.run(self.directory.blob_ids)
 
     async def _remove_unwanted(self, context: StorageContext, blob_ids: Sequence[str]) -> None:
         await self._remove(await self._unwanted(context, blob_ids))
 
     async def _remove(self, blob_ids: Collection[str]) -> None:
-        names = await self._call(self._directory.files_of, blob_ids) if blob_ids else []
+        names = await self._call(self.directory.files_of, blob_ids) if blob_ids else []
         for start in range(0, len(names), _PAGE_SIZE):
-            await self._call(self._directory.delete, names[start : start + _PAGE_SIZE])
+            await self._call(self.directory.delete, names[start : start + _PAGE_SIZE])
 
     async def _unwanted(self, context: StorageContext, blob_ids: Sequence[str]) -> set[str]:
         """Return the blobs that no file references, and with encryption also those that are plaintext."""

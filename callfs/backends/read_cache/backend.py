@@ -72,7 +72,10 @@ class CachingBackend:
         except BaseException:
             reader.close()
             raise
-        return reader
+        if span.start >= BLOCK_BYTES or reader.size > BLOCK_BYTES:
+            return reader
+        with closing(reader):
+            return ContentReader(reader.read_cached(0, reader.size))
 
     @returns_deferred
     async def read_sidecar(self, blob_id: str) -> bytes | None:

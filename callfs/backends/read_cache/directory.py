@@ -94,6 +94,10 @@ class CacheDirectory:
         """The space that the files take once they are complete. Any thread may read this."""
         return self._index.total_bytes
 
+    def may_have(self, name: str) -> bool:
+        """Return whether a file can exist. It can unless this process has an index. Any thread may call this."""
+        return name in self._index or not self._indexed
+
     def refresh(self) -> None:
         """
         Lock and index the directory, at the first call and whenever it has been deleted or replaced.
@@ -102,6 +106,7 @@ class CacheDirectory:
         """
         if self._lock is not None and self._identity() == self._indexed:
             return
+        self.close()
         self._index = Index()
         self._claim()
         self.disk.identify()
@@ -114,7 +119,6 @@ class CacheDirectory:
 
     def _claim(self) -> None:
         """Lock the directory, and create what it lacks unless it is read-only."""
-        self.close()
         path = self._files.directory
         if not path.exists():
             path.mkdir(0o700, parents=True)

@@ -18,7 +18,7 @@ from callfs.backends.interfaces import BlobDamaged, IBlobReader, IRangeReader
 from callfs.backends.read_cache.files import BLOCK_BYTES, Block, block_count
 from callfs.backends.read_cache.store import BlockStore
 from callfs.model import ByteRange
-from callfs.runtime.deferreds import returns_deferred
+from callfs.runtime.deferreds import Task
 
 SHORT_FETCH_BLOCKS = 32
 """
@@ -78,7 +78,7 @@ class Fetch:
         """Return a block for which :meth:`is_near` holds. Its content is empty if the object ends before it."""
         waiter: Deferred[Block] = Deferred(lambda cancelled: self._forget(cancelled))
         self._waiters[waiter] = index
-        self._run()
+        self._wake()
         return waiter
 
     def _forget(self, waiter: Deferred[Block]) -> None:
@@ -87,7 +87,7 @@ class Fetch:
     def complete(self) -> None:
         """Receive the remaining blocks, although no reader waits for them."""
         self._is_completing = True
-        self._run()
+        self._wake()
 
     def close(self) -> None:
         """Abort the request. Blocks that are being awaited fail."""
@@ -97,11 +97,12 @@ class Fetch:
             self._is_closed = True
             self._on_closed(self)
 
-    @returns_deferred
+    def _wake(self) -> None:
+        if not self._is_running:
+            self._is_running = True
+            Task(self._run(), lambda _: None)
+
     async def _run(self) -> None:
-        if self._is_running:
-            return
-        self._is_running = True
         try:
             while not self._is_closed and (self._waiters or self._is_completing):
                 await self._advance()

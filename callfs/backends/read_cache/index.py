@@ -31,6 +31,9 @@ class Index:
     def __len__(self) -> int:
         return len(self._probation) + len(self._popular)
 
+    def __contains__(self, name: str) -> bool:
+        return name in self._probation or name in self._popular
+
     def names(self) -> list[str]:
         """Return the names of all files."""
         return [*self._probation, *self._popular]
@@ -53,8 +56,8 @@ class Index:
             self._popular.move_to_end(name)
         if name not in self._probation:
             return False
-        self._popular[name] = size = self._probation.pop(name)
-        self._probation_bytes -= size
+        self._popular[name] = self._probation[name]  # first, because other threads look for the name
+        self._probation_bytes -= self._probation.pop(name)
         return True
 
     def victim(self) -> str:

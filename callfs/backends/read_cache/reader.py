@@ -11,14 +11,17 @@ from callfs.backends.read_cache.files import BLOCK_BYTES, Block, blob_id_of, blo
 from callfs.backends.read_cache.store import BlockStore
 from callfs.errors import PeerUnavailable
 from callfs.model import ByteRange
-from callfs.runtime.deferreds import Mutex, returns_deferred
+from callfs.runtime.deferreds import Signal, returns_deferred
 from callfs.runtime.downloads import Suspension
 
 FIRST_REQUEST_BLOCKS = 4
 """How far sequential reads get before all the rest is requested, as without the cache."""
 
-_SHORT_FETCHES = 2
-"""The number of short fetches with which a range starts. Most players leave it within those."""
+_SEEK_BLOCKS = (8, 16, SHORT_FETCH_BLOCKS, SHORT_FETCH_BLOCKS)
+"""
+The sizes of the first fetches after a seek. Players ask for all the rest and leave early, and an aborted request
+wastes all that is under way.
+"""
 
 
 @implementer(ICachedReader, IRangeReader, ISuspendableReader)
@@ -37,7 +40,8 @@ class CacheReader:
         self._fetches = fetches
         self._fetch: Fetch | None = None
         self._waiter: Deferred[Block] | None = None
-        self._lock = Mutex()
+        self._is_reading = False
+        self._read_ended = Signal()
         self._index, self._data = -1, b""
         self._announced = range(0)  # block indexes, like the following
         self._run_start = 0  # where the sequential reads have begun
@@ -66,24 +70,30 @@ class CacheReader:
         if self._closed:
             return fail(ValueError("the reader is closed"))
         end = min(offset + length, self.size)
-        return self._lock.run(self._read, offset, end) if offset < end else succeed(b"")
+        return self._read(offset, end) if offset < end else succeed(b"")
 
     def read_cached(self, offset: int, length: int) -> bytes:
         """See :meth:`ICachedReader.read_cached`."""
         end, parts = min(offset + length, self.size), []
-        while offset < end and not self._closed and not self._lock.locked and self._load_now(offset // BLOCK_BYTES):
+        while offset < end and not self._closed and not self._is_reading and self._load_now(offset // BLOCK_BYTES):
             parts.append(self._slice(offset, end))
             offset += len(parts[-1])
         return b"".join(parts)
 
     @returns_deferred
     async def _read(self, offset: int, end: int) -> bytes:
-        parts = []
-        while offset < end:
-            if not self._load_now(offset // BLOCK_BYTES):
-                await self._load(offset // BLOCK_BYTES, block_count(end))
-            parts.append(self._slice(offset, end))
-            offset += len(parts[-1])
+        while self._is_reading:
+            await self._read_ended.wait()
+        self._is_reading, parts = True, []
+        try:
+            while offset < end:
+                if not self._load_now(offset // BLOCK_BYTES):
+                    await self._load(offset // BLOCK_BYTES, block_count(end))
+                parts.append(self._slice(offset, end))
+                offset += len(parts[-1])
+        finally:
+            self._is_reading = False
+            self._read_ended.fire()
         return b"".join(parts)
 
     def _slice(self, offset: int, end: int) -> bytes:
@@ -135,9 +145,8 @@ class CacheReader:
     async def _get(self, index: int, end: int) -> Block:
         """Return a block from the cache, from a running fetch, or from a new one that ends by ``end``."""
         if (fetch := self._fetches.find(self._name, index)) is None:
-            # An aborted request wastes all that is under way, so a reader that seems to seek makes short ones.
-            if (self._announced or self._has_hit) and self._fetch_count < _SHORT_FETCHES and self._store.is_filling:
-                end = min(end, index + SHORT_FETCH_BLOCKS)
+            if end - index > SHORT_FETCH_BLOCKS and self._may_leave_early and self._store.is_filling:
+                end = index + _SEEK_BLOCKS[self._fetch_count]
             found = self._store.get_now(self._name, index) or await self._store.get(self._name, index, end)
             if isinstance(found, Block):
                 self._count_hit(index)
@@ -148,6 +157,12 @@ class CacheReader:
                 self._fetch_count += 1
                 fetch = self._fetches.start(self._name, index, found, self._open_range)
         return await self._receive(fetch, index)
+
+    @property
+    def _may_leave_early(self) -> bool:
+        """Whether this looks like a player: its range may be open-ended, or others have read parts of the object."""
+        is_open_ended = self._announced.stop >= block_count(self.size) if self._announced else self._has_hit
+        return is_open_ended and self._fetch_count < len(_SEEK_BLOCKS)
 
     async def _receive(self, fetch: Fetch, index: int) -> Block:
         if fetch is not self._fetch:

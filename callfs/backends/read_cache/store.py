@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 
 import msgspec
@@ -44,7 +44,7 @@ _SLOW_READ_SECONDS = 0.15
 _AVERAGED_READS = 8
 _STALLED_WRITE_SECONDS = 0.5
 """The age of a batch from which no download waits for room in the queue."""
-_WRITE_DELAY_SECONDS = 0.005
+_WRITE_DELAY_SECONDS = 0.01
 _REPORT_DELAY_SECONDS = 0.1
 _MIN_QUEUED_BYTES = 4096
 _MAX_REPORTED_FILES = 10_000
@@ -85,6 +85,7 @@ class BlockStore:
     The cached blocks, as one process sees them.
 
     :param send_report: passes an encoded :class:`Report` to the main process.
+    :param may_have: returns false if a file is known to be missing, which saves a thread's lookup.
     :param max_queued_bytes: the memory for blocks that have yet to be written.
     """
 
@@ -92,6 +93,7 @@ class BlockStore:
         self,
         files: BlockFiles,
         send_report: Procedure,
+        may_have: Callable[[str], bool],
         *,
         readers: CacheThreads,
         writer: CacheThreads,
@@ -101,6 +103,7 @@ class BlockStore:
     ) -> None:
         self._files = files
         self._send_report = send_report
+        self._may_have = may_have
         self._readers = readers
         self._writer = writer
         self._clock = clock
@@ -128,7 +131,7 @@ class BlockStore:
         """Return a block. If it is missing, return the index of the next cached one, or at most ``end``."""
         found: Block | int = end
         began_seconds = self._clock.seconds()
-        if began_seconds >= self._reads_resume_seconds and not self._is_discarded(name):
+        if began_seconds >= self._reads_resume_seconds and self._may_have_any(name, index, end):
             try:
                 found, damage = await self._readers.run(self._look_up, name, index, end)
                 self._count_duration(self._clock.seconds() - began_seconds)
@@ -145,6 +148,10 @@ class BlockStore:
         return self.get_now(name, index) or min(
             [found, *(each for each in self._queue.get(name, ()) if each > index)]
         )
+
+    def _may_have_any(self, name: str, start: int, end: int) -> bool:
+        firsts = range(start - start % BLOCKS_PER_FILE, min(end, start + _PROBED_BLOCKS), BLOCKS_PER_FILE)
+        return not self._is_discarded(name) and any(self._may_have(file_name(name, each)) for each in firsts)
 
     def _look_up(self, name: str, index: int, end: int) -> tuple[Block | int, OSError | None]:
         """Return the result of :meth:`get`, and the reason why a block is unusable. This blocks."""
