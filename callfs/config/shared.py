@@ -32,7 +32,13 @@ _PREFIXES = (
     "s3.lifecycle_day",
 )
 # A root password that was written to another node's file would outlive its removal from the environment.
-_LOCAL_KEYS = ("auth.root_user", "auth.root_password", "erasure.shard_path")
+_LOCAL_KEYS = (
+    "auth.root_user",
+    "auth.root_password",
+    "erasure.shard_path",
+    "backend.s3_cache_path",
+    "backend.s3_cache_size",
+)
 SHARED_KEYS = tuple(key for key in VALUE_TYPES if key.startswith(_PREFIXES) and key not in _LOCAL_KEYS)
 _SERVICE_KEYS = ("server.external_url", "server.cors_origins", "server.max_upload_bytes", "server.upload_expiry")
 _S3_KEYS = ("s3.listen_addr", "s3.domains")

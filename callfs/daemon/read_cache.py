@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -37,6 +36,8 @@ _MARGIN_BYTES = 256 * MIB
 """The distance that the cache keeps from the early purge. The thumbnail cache keeps less, and so has priority."""
 _MARGIN_DIVISOR = 20
 """The margin is at most a twentieth of its disk. So is all that stays free on a disk without the node's data."""
+_BYTES_PER_INODE = 4096
+"""The least that a file takes."""
 
 
 def build_read_cache(
@@ -106,12 +107,17 @@ class _CacheDisk:
 
     def spare_bytes(self) -> int:
         """Return the space that the cache may still take."""
-        total, _, free = shutil.disk_usage(self._path)
+        status = os.statvfs(self._path)
+        total, free = status.f_blocks * status.f_frsize, status.f_bavail * status.f_frsize
         if self.has_blobs and self._space is not None:
             free, _ = self._space.measure()  # without the space that uploads have reserved
         server, share = self._config.server, total // _MARGIN_DIVISOR
         kept = max(disk_low_bytes(server, total), server.min_free_bytes) + min(_MARGIN_BYTES, share)
-        return free - (kept if self.is_shared else min(kept, share))
+        spare = free - (kept if self.is_shared else min(kept, share))
+        if not status.f_files:  # the file system allocates inodes on demand
+            return spare
+        # Small files can use up the inodes first, and the node's writes would then fail too.
+        return min(spare, (status.f_favail - status.f_files // _MARGIN_DIVISOR) * _BYTES_PER_INODE)
 
 
 def _is_same_file_system(first: Path, second: Path) -> bool:

@@ -7,7 +7,8 @@ import random
 import secrets
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -34,6 +35,7 @@ from callfs.backends.s3.startup_gate import StartupGate
 from callfs.config.schema import Config
 from callfs.daemon.process import node_budget
 from callfs.encryption.keys import Keyring
+from callfs.jobs.purge.space_requests import Resource, SpaceRequests
 from callfs.metadata.features import accepts_node_tokens
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.runtime.deferreds import returns_deferred
@@ -173,11 +175,16 @@ def build_local_disk(
     )
 
 
-def build_scratch_space(config: Config, disk: LocalDisk | None, jobs: JobRunner) -> IScratchSpace:
+def build_scratch_space(
+    config: Config, disk: LocalDisk | None, requests: SpaceRequests, jobs: JobRunner
+) -> IScratchSpace:
     """Build the scratch space in the data directory, or in the temporary directory if the node has no disk."""
     if disk is not None:
         return ScratchSpace(disk.raw_backend.space, jobs)
-    return ScratchSpace(FreeSpace(scratch_directory(), config.server.min_free_bytes, NO_RECLAIMER), jobs)
+    reclaimer = NO_RECLAIMER
+    if config.backend.s3_cache_path is not None:  # nothing else on that disk gives way
+        reclaimer = replace(reclaimer, attempts=partial(requests.attempts, Resource.DISK))
+    return ScratchSpace(FreeSpace(scratch_directory(), config.server.min_free_bytes, reclaimer), jobs)
 
 
 def scratch_directory() -> str:

@@ -21,6 +21,7 @@ Each job is a Twisted service that only the main process runs. :mod:`callfs.daem
 - ``backup_lease``: pauses garbage collection during a cluster backup
 - ``encryption/``: counts and rewrites the content under each key, on request
 - ``purge/``: purges history early if space is short
+- ``read_cache``: creates and deletes the files of the read cache, and removes deleted content from it
 - ``erase/``: erases a path on all nodes, on request
 - ``lifecycle``: applies the lifecycle rules of buckets
 - ``usage``: stores the usage totals

@@ -15,11 +15,11 @@ from callfs.backends.read_cache.directory import CacheDirectory, DirectoryRefuse
 from callfs.backends.read_cache.files import blob_id_of
 from callfs.backends.read_cache.store import Report
 from callfs.backends.read_cache.threads import CacheThreads
-from callfs.errors import CallFSError, ServiceUnavailable, StartupError
+from callfs.errors import CallFSError, StartupError
 from callfs.ids import key_number
 from callfs.jobs.services import new_job
 from callfs.runtime.deferreds import Mutex, returns_deferred, shielded, with_timeout
-from callfs.runtime.periodic_job import PeriodicService
+from callfs.runtime.periodic_job import PeriodicService, RetryPostponed
 from callfs.storage.context import StorageContext
 
 INTERVAL_SECONDS = 30.0
@@ -117,12 +117,12 @@ class CacheKeeper(PeriodicService):
 
     def _apply(self, report: Report) -> list[str]:
         directory = self.directory
-        directory.delete(report.damaged)
-        if report.discarded:
-            directory.delete(directory.files_of(report.discarded))
-        directory.mark_read(report.read)  # before they can be evicted
+        # A block that stays is rejected again by its next reader.
+        directory.delete([*report.damaged, *(directory.files_of(report.discarded) if report.discarded else ())])
+        directory.mark_read(report.read)
+        directory.promote(report.reread)  # before they can be evicted
         created = directory.create(report.new) if report.new else []
-        directory.mark_read(report.read.intersection(created))
+        directory.promote(report.reread.intersection(created))
         return created
 
     def _warn_about(self, error: OSError) -> None:
@@ -143,9 +143,15 @@ class CacheKeeper(PeriodicService):
     # Removal
 
     async def release_space(self, wanted_bytes: int) -> bool:
-        """Give way for a write of some bytes to the node's disk, and return whether that has freed any space."""
+        """
+        Give way for a write of some bytes to the node's disk.
+
+        :return: whether that has freed space, or may do so once the index is built. The write should then retry.
+        """
+        if not self.directory.disk.is_shared:
+            return False
         try:
-            return self.directory.disk.is_shared and await self._call(self.directory.shrink, wanted_bytes)
+            return self.directory.is_indexing or await self._call(self.directory.shrink, wanted_bytes)
         except OSError as error:
             self._warn_about(error)
             return False
@@ -154,12 +160,14 @@ class CacheKeeper(PeriodicService):
         """
         Remove every blob that no file references, even if it is being downloaded.
 
-        :raises callfs.errors.CallFSError: some may remain.
+        :raises RetryPostponed: the disk has failed, so some may remain.
+        :raises callfs.errors.CallFSError: the metadata store has failed.
         """
         try:
             await self._remove_unwanted(self._context, await self._blob_ids())
         except OSError as error:
-            raise ServiceUnavailable(f"the cache in backend.s3_cache_path cannot be cleaned: {error}") from None
+            self._warn_about(error)
+            raise RetryPostponed from None
 
     async def remove_plaintext(self) -> None:
         """Remove the plaintext blobs if encryption is enabled. After a failure, the next run tries again."""
@@ -192,8 +200,11 @@ class CacheKeeper(PeriodicService):
 
     async def _remove(self, blob_ids: Collection[str]) -> None:
         names = await self._call(self.directory.files_of, blob_ids) if blob_ids else []
+        errors = []
         for start in range(0, len(names), _PAGE_SIZE):
-            await self._call(self.directory.delete, names[start : start + _PAGE_SIZE])
+            errors += await self._call(self.directory.delete, names[start : start + _PAGE_SIZE])
+        if errors:
+            raise errors[0]
 
     async def _unwanted(self, context: StorageContext, blob_ids: Sequence[str]) -> set[str]:
         """Return the blobs that no file references, and with encryption also those that are plaintext."""

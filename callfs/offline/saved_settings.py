@@ -36,6 +36,7 @@ MACHINE_SETTINGS = (
     "raft.",
     "dlm.",
     "backend.localfs_root_path",
+    "backend.s3_cache_",
     "encryption.key_file",
     "instance_discovery.listen_addr",
     "instance_discovery.advertise_url",

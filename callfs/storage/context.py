@@ -139,6 +139,7 @@ class StorageContext:
     :param credential_clock: the function behind :meth:`credential_time`, or ``None`` in the same case.
     :param recent_metadata: the store's view behind :attr:`recent`, or ``None`` if it has none.
     :param read_cache: the cache of the bucket's content, which only :attr:`through_cache` reads.
+    :param without_cache: the context whose :attr:`through_cache` this is.
     :param failpoint: a hook called at named points, where a test can terminate the process.
     :param background: the runner for work that must complete even if its caller is cancelled.
     :param jobs: the runner for erasure encoding and decoding.
@@ -171,6 +172,7 @@ class StorageContext:
     s3_upload_slots: Slots
     recent_metadata: IMetadataStore | None = None
     read_cache: ReadCache | None = None
+    without_cache: StorageContext | None = None
     failpoint: Failpoint = no_failpoint
     background: BackgroundTasks = field(default_factory=BackgroundTasks)
     jobs: JobRunner = field(default_factory=SynchronousRunner)
@@ -200,7 +202,7 @@ class StorageContext:
         """
         if self.read_cache is None:
             return self
-        return replace(self, backends={**self.backends, S3_BACKEND: self.read_cache.blobs})
+        return replace(self, backends={**self.backends, S3_BACKEND: self.read_cache.blobs}, without_cache=self)
 
     @property
     def is_diskless(self) -> bool:

@@ -45,7 +45,7 @@ class CachingBackend:
         block = self._store.get_now(blob_id, 0) if is_blob_id(blob_id) else None
         if block is None or block.object_size > BLOCK_BYTES:
             return None
-        self._store.count_hit(blob_id, 0)
+        self._store.count_hit(blob_id, 0, is_reread=True)
         return block.data
 
     def open(self, blob_id: str) -> Deferred[IBlobReader]:

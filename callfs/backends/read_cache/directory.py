@@ -25,6 +25,8 @@ _FIXED_BYTES = 35 * _PAGE_BYTES
 _ENTRY_BYTES = 128
 """The space that a file's name takes in its directory."""
 
+_MAX_FAILED_EVICTIONS = 16
+
 _FILE_MODE = 0o600
 _POPULAR_BIT = stat.S_ISVTX
 """The sticky bit marks popular files, so that they remain popular after a restart."""
@@ -155,7 +157,7 @@ class CacheDirectory:
             _, name, size, is_popular = found.pop()
             self._index.add(name, _disk_bytes(size))
             if is_popular:
-                self._index.mark_read(name)
+                self._index.promote(name)
 
     def _identity(self) -> tuple[int | None, ...]:
         def inode(name: str) -> int | None:
@@ -184,7 +186,7 @@ class CacheDirectory:
             self._create(file.name)
             self._index.add(file.name, _disk_bytes(file.size))
             if file.has_first_block and self._index.was_evicted(file.name):
-                self.mark_read([file.name])
+                self.promote([file.name])
             self._evict(limit)
         return [file.name for file in fitting]
 
@@ -199,9 +201,14 @@ class CacheDirectory:
             os.close(os.open(path, _CREATE_FLAGS, _FILE_MODE))
 
     def mark_read(self, names: Collection[str]) -> None:
-        """Record that some files have been read again."""
+        """Record that some files have been read."""
         for name in names:
-            if self._index.mark_read(name):
+            self._index.mark_read(name)
+
+    def promote(self, names: Collection[str]) -> None:
+        """Make some files popular."""
+        for name in names:
+            if self._index.promote(name):
                 with suppress(OSError):
                     os.chmod(self._files.path(name), _FILE_MODE | _POPULAR_BIT)
 
@@ -216,8 +223,15 @@ class CacheDirectory:
         return max(0, min(self._max_bytes, self.used_bytes + self.disk.spare_bytes() - wanted_bytes))
 
     def _evict(self, max_bytes: int) -> None:
+        failures = 0
         while self.used_bytes > max_bytes or len(self._index) > self._max_files:
-            self._delete(self._index.victim(), is_evicted=True)
+            try:
+                self._delete(victim := self._index.victim(), is_evicted=True)
+            except OSError:
+                self._index.promote(victim)  # to the end of the order, so that it does not block the others
+                self._index.mark_read(victim)
+                if (failures := failures + 1) >= _MAX_FAILED_EVICTIONS:
+                    raise
 
     def blob_ids(self) -> list[str]:
         """Return the IDs of the blobs of which anything is cached. This includes :meth:`refresh`."""
@@ -232,10 +246,15 @@ class CacheDirectory:
         """Return the names of the files of some blobs."""
         return [name for name in self._index.names() if blob_id_of(name) in blob_ids]
 
-    def delete(self, names: Collection[str]) -> None:
-        """Delete some files."""
+    def delete(self, names: Collection[str]) -> list[OSError]:
+        """Delete some files, and return the errors for those that remain."""
+        errors = []
         for name in names:
-            self._delete(name)
+            try:
+                self._delete(name)
+            except OSError as error:
+                errors.append(error)
+        return errors
 
     def _delete(self, name: str, is_evicted: bool = False) -> None:
         with suppress(FileNotFoundError):

@@ -161,9 +161,9 @@ class Fetches:
         return next((fetch for fetch in self._open.get(name, ()) if fetch.is_near(index)), None)
 
     def start(self, name: str, start: int, end: int, open_range: OpenRange) -> Fetch:
-        """Return a new fetch, for a block that :meth:`find` has none for. No two fetches cover the same block."""
+        """Return a new fetch, for a block that :meth:`find` has none for."""
         others = self._open.setdefault(name, [])
-        for other in others:
+        for other in others if self._store.is_filling else ():  # each block is then needed only once
             if other.position > start:
                 end = min(end, other.position)
             else:

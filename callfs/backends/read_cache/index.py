@@ -50,10 +50,13 @@ class Index:
         """Return whether a file has recently been evicted."""
         return hash(name) in self._ghosts
 
-    def mark_read(self, name: str) -> bool:
-        """Record that a file has been read again, and return whether that has made it popular."""
+    def mark_read(self, name: str) -> None:
+        """Record that a file has been read."""
         if name in self._popular:
             self._popular.move_to_end(name)
+
+    def promote(self, name: str) -> bool:
+        """Make a file on probation popular, and return whether it was on probation."""
         if name not in self._probation:
             return False
         self._popular[name] = self._probation[name]  # first, because other threads look for the name

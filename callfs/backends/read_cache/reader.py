@@ -45,7 +45,7 @@ class CacheReader:
         self._index, self._data = -1, b""
         self._announced = range(0)  # block indexes, like the following
         self._run_start = 0  # where the sequential reads have begun
-        self._has_hit = False
+        self._last_hit: int | None = None
         self._fetch_count = 0
         self._closed = False
 
@@ -108,7 +108,7 @@ class CacheReader:
             return False
         if (block := self._store.get_now(self._name, index)) is None or block.object_size != self.size:
             return False
-        self._count_hit(index)
+        self._count_hit(index, block)
         self._move_to(index)
         self._data = block.data
         return True
@@ -149,19 +149,22 @@ class CacheReader:
                 end = index + _SEEK_BLOCKS[self._fetch_count]
             found = self._store.get_now(self._name, index) or await self._store.get(self._name, index, end)
             if isinstance(found, Block):
-                self._count_hit(index)
+                self._count_hit(index, found)
                 return found
-            if self._closed:
-                raise PeerUnavailable("The read was aborted.")
-            if (fetch := self._fetches.find(self._name, index)) is None:
-                self._fetch_count += 1
-                fetch = self._fetches.start(self._name, index, found, self._open_range)
+            fetch, end = self._fetches.find(self._name, index), found
+        if self._closed:
+            raise PeerUnavailable("The read was aborted.")
+        if fetch is None:
+            self._fetch_count += 1
+            fetch = self._fetches.start(self._name, index, end, self._open_range)
         return await self._receive(fetch, index)
 
     @property
     def _may_leave_early(self) -> bool:
-        """Whether this looks like a player: its range may be open-ended, or others have read parts of the object."""
-        is_open_ended = self._announced.stop >= block_count(self.size) if self._announced else self._has_hit
+        """Whether this looks like a player: its range may be open-ended, or the object is partly cached."""
+        is_open_ended = (
+            self._announced.stop >= block_count(self.size) if self._announced else self._last_hit is not None
+        )
         return is_open_ended and self._fetch_count < len(_SEEK_BLOCKS)
 
     async def _receive(self, fetch: Fetch, index: int) -> Block:
@@ -169,21 +172,23 @@ class CacheReader:
             fetch.readers += 1
             self._leave_fetch(may_complete=True)
             self._fetch = fetch
-        if fetch.is_awaited(index):
-            self._store.count_hit(self._name, index)
-        self._waiter = fetch.get(index)
+        is_shared, self._waiter = fetch.is_awaited(index), fetch.get(index)
         try:
-            return await self._waiter
+            block = await self._waiter
         except CancelledError:
             if self._closed:
                 raise PeerUnavailable("The read was aborted.") from None
             raise
         finally:
             self._waiter = None
+        if is_shared:
+            self._count_hit(index, block)
+        return block
 
-    def _count_hit(self, index: int) -> None:
-        self._has_hit = True
-        self._store.count_hit(self._name, index)
+    def _count_hit(self, index: int, block: Block) -> None:
+        is_reread = self._last_hit == index - 1 or block.object_size <= BLOCK_BYTES
+        self._store.count_hit(self._name, index, is_reread)
+        self._last_hit = index
 
     def _leave_fetch(self, may_complete: bool) -> None:
         fetch, self._fetch = self._fetch, None

@@ -48,7 +48,8 @@ _WRITE_DELAY_SECONDS = 0.01
 _REPORT_DELAY_SECONDS = 0.1
 _MIN_QUEUED_BYTES = 4096
 _MAX_REPORTED_FILES = 10_000
-_PROBED_BLOCKS = 1024
+_PROBED_BLOCKS = 256
+"""How far a miss looks for cached blocks. If there are none, it fetches all the rest of its range."""
 _BLOCKS_AFTER_DAMAGE = 32
 """Blocks that are fetched along with a damaged one, so that widespread damage does not cost a request for each."""
 
@@ -61,6 +62,7 @@ class Report(msgspec.Struct, array_like=True):
     A process's message to the main process. The response lists the created files, or is ``None`` after a failure.
 
     :param read: the files from which blocks have been read.
+    :param reread: those of them that have proved popular.
     :param damaged: the files to delete.
     :param discarded: the IDs of the blobs whose files to delete.
     :param error: a description of the latest failure.
@@ -68,6 +70,7 @@ class Report(msgspec.Struct, array_like=True):
 
     new: list[NewFile] = []
     read: set[str] = set()
+    reread: set[str] = set()
     damaged: set[str] = set()
     discarded: set[str] = set()
     error: str = ""
@@ -130,11 +133,9 @@ class BlockStore:
     async def get(self, name: str, index: int, end: int) -> Block | int:
         """Return a block. If it is missing, return the index of the next cached one, or at most ``end``."""
         found: Block | int = end
-        began_seconds = self._clock.seconds()
-        if began_seconds >= self._reads_resume_seconds and self._may_have_any(name, index, end):
+        if self._clock.seconds() >= self._reads_resume_seconds and self._may_have_any(name, index, end):
             try:
                 found, damage = await self._readers.run(self._look_up, name, index, end)
-                self._count_duration(self._clock.seconds() - began_seconds)
             except OSError as error:
                 self._reads_resume_seconds = self._clock.seconds() + READ_PAUSE_SECONDS
                 self._record_error(error)
@@ -155,12 +156,14 @@ class BlockStore:
 
     def _look_up(self, name: str, index: int, end: int) -> tuple[Block | int, OSError | None]:
         """Return the result of :meth:`get`, and the reason why a block is unusable. This blocks."""
-        start, damage = index + 1, None
+        began_seconds, start, block, damage = self._clock.seconds(), index + 1, None, None
         try:
-            if (block := self._files.read(name, index)) is not None:
-                return block, None
+            block = self._files.read(name, index)
         except OSError as error:
             start, damage = index + _BLOCKS_AFTER_DAMAGE, error
+        self._count_duration(self._clock.seconds() - began_seconds)  # here, a busy reactor does not add to it
+        if block is not None:
+            return block, None
         return self._files.first_written(name, start, min(end, start + _PROBED_BLOCKS)) or end, damage
 
     def _count_duration(self, seconds: float) -> None:
@@ -173,11 +176,18 @@ class BlockStore:
         blob_id = blob_id_of(name)
         return blob_id in self._report.discarded or blob_id in self._sent_report.discarded
 
-    def count_hit(self, name: str, index: int) -> None:
-        """Record that a block was read without a request, which protects its file from eviction."""
+    def count_hit(self, name: str, index: int, is_reread: bool) -> None:
+        """
+        Record that a block was read without a request.
+
+        :param is_reread: whether that shows its file to be popular. A single pass in several ranges also hits a
+            block wherever two of them meet.
+        """
         self._metrics.s3_cache_hit()
         if len(self._report.read) < _MAX_REPORTED_FILES:
-            self._report.read.add(file_name(name, index))
+            self._report.read.add(file := file_name(name, index))
+            if is_reread:
+                self._report.reread.add(file)
         if self._timer is None:
             self._flush_after(_REPORT_DELAY_SECONDS)
 

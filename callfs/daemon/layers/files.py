@@ -82,7 +82,7 @@ def build_files(
         webhooks=Webhooks(
             adapters.store, feed, sender, wall_clock, secrets.token_bytes, lambda: jobs().dispatcher.kick()
         ),
-        handles=Handles(context, build_scratch_space(config, disk, context.jobs)),
+        handles=Handles(context, build_scratch_space(config, disk, adapters.space_requests, context.jobs)),
         thumbnails=Thumbnails(generator, processes.procedure, recent) if config.thumbnails.enabled else None,
     )
     queries = runtime.query_threads()

@@ -53,7 +53,7 @@ class EarlyPurge(PeriodicService):
     The service in a node's main process that frees space.
 
     :param disk: ``None`` if the node has no local backend.
-    :param shrink_read_cache: makes the read cache give way for some bytes, and returns whether it has freed any.
+    :param shrink_read_cache: see :meth:`callfs.jobs.read_cache.CacheKeeper.release_space`.
     :param release_caches: frees the space of the other caches before any history is purged. Its argument says
         whether a write has been refused.
     :param is_tiering: returns whether the early tiering can be expected to restore the disk's margin.
@@ -145,7 +145,7 @@ class EarlyPurge(PeriodicService):
         if context.clock.seconds() > refused_seconds + MAX_WAIT_FRACTION * context.settings.file_op_timeout_seconds:
             return Verdict.LATER  # the write has given up
         self._pacer.check()
-        if request.resource is not Resource.DECLARED and await self._shrink_read_cache(request.size):
+        if await self._shrink_read_cache(0 if request.resource is Resource.DECLARED else request.size):
             return Verdict.GRANTED  # a write that still lacks space asks again
         if request.resource in (Resource.DISK, Resource.METADATA):
             await self._release_caches(True)
@@ -156,7 +156,8 @@ class EarlyPurge(PeriodicService):
             return await self._store.free_headroom() if has_history else Verdict.REFUSED
         if request.resource is Resource.INLINE:
             return Verdict.GRANTED if has_history and await self._store.free_pages() else Verdict.REFUSED
-        assert self._disk is not None
+        if self._disk is None:  # the request is for scratch space
+            return Verdict.REFUSED
         if request.resource is Resource.DECLARED:
             return await self._disk.judge_declared(request.size)
         return await self._disk.free(self._disk.min_free_bytes + request.size)
@@ -198,7 +199,8 @@ class EarlyPurge(PeriodicService):
         await self._in_background(self._traces.keep_limit)
 
     async def _keep_margins(self) -> None:
-        await self._shrink_read_cache(0)
+        if await self._shrink_read_cache(0):
+            return  # the next run sees the effect
         await self._release_caches(False)
         verdict = Verdict.GRANTED if self._disk is None else await self._disk.keep_margin(self._is_tiering())
         await self._store.keep_margin(verdict)

@@ -31,7 +31,7 @@ from callfs.storage.content.inline import decrypt_inline
 from callfs.storage.content.inline_repair import recover
 from callfs.storage.content.stored_crc import matches_crc
 from callfs.storage.content.verified import CopyReader, local_checksums, read_whole, stored_checksums
-from callfs.storage.context import StorageContext
+from callfs.storage.context import StorageContext, do_nothing
 from callfs.storage.marks import log_corrupt, report_damaged, report_read_failure
 from callfs.storage.shards.content import open_coded
 
@@ -88,8 +88,43 @@ async def _open(
         return await open_coded(context, path, copy)
     if isinstance(copy.placement, InlinePlacement):
         return await _open_inline(context, path, copy, crc)
+    if not _is_cached(context, copy):
+        return await _open_stored(context, path, copy, started, span, crc)
+
+    # The cache holds what the bucket once sent. Only a new response can show that the object is damaged.
+    def refetch(span: ByteRange | None) -> Awaitable[IBlobReader]:
+        assert context.read_cache is not None
+        assert context.without_cache is not None
+        context.read_cache.stored.discard([copy.id])
+        return _open_stored(context.without_cache, path, copy, None, span, crc)
+
+    try:
+        reader = await _open_stored(context, path, copy, started, span, crc)
+    except BlobDamaged:
+        return await refetch(span)
+    if isinstance(reader, CopyReader):
+        reader.reopen = refetch
+    return reader
+
+
+def _is_cached(context: StorageContext, copy: BlobRef) -> bool:
+    return context.without_cache is not None and isinstance(copy.placement, S3Placement)
+
+
+def _damage_reporter(context: StorageContext, path: str, copy: BlobRef) -> Callable[[], None]:
+    return do_nothing if _is_cached(context, copy) else partial(report_corrupt, context, path, copy)
+
+
+async def _open_stored(
+    context: StorageContext,
+    path: str,
+    copy: BlobRef,
+    started: Deferred[IBlobReader] | None,
+    span: ByteRange | None,
+    crc: str | None,
+) -> IBlobReader:
     backend = context.own_backend(copy.placement) or await context.backend_at(copy.placement)
-    on_damaged = partial(report_corrupt, context, path, copy)
+    on_damaged = _damage_reporter(context, path, copy)
     try:
         if copy.size > CHUNK_BYTES:
             return await _open_chunked(context, path, copy, backend, span)
@@ -107,7 +142,7 @@ async def _open(
         report_read_failure(context, copy.id)
         raise
     if not _is_intact(context, whole, copy, crc):
-        report_corrupt(context, path, copy)
+        on_damaged()
         raise BlobDamaged
     return whole
 
@@ -160,7 +195,7 @@ def is_intact_content(context: StorageContext, content: bytes, blob: BlobRef, cr
 async def _open_chunked(
     context: StorageContext, path: str, copy: BlobRef, backend: IBlobBackend, span: ByteRange | None
 ) -> CopyReader:
-    on_damaged = partial(report_corrupt, context, path, copy)
+    on_damaged = _damage_reporter(context, path, copy)
     if not context.settings.verify_reads:
         reader, is_trusted = await _reporting(on_damaged, _open_range(backend, copy, span)), True
     elif IVerifyingBackend.providedBy(backend):
@@ -200,6 +235,8 @@ def _check_size(context: StorageContext, path: str, copy: BlobRef, reader: IBlob
     if reader.size == copy.size:
         return
     reader.close()
+    if _is_cached(context, copy):
+        raise BlobDamaged
     context.metrics.error("engine", "blob_size_mismatch")
     _log.critical(
         "blob {blob_id} of {path} has {found} bytes instead of {expected}",

@@ -61,6 +61,8 @@ class CopyReader:
     :param is_trusted: whether the data needs no verification here, for example because a peer verifies it.
     :param on_damaged: called once, when the first damage is found.
     :param on_read_failure: called when this node's disk reports an error.
+    :ivar reopen: if set, the first damage is not final. The read is repeated with the :class:`CopyReader` that this
+        opens, given the range to read.
     """
 
     def __init__(
@@ -80,6 +82,9 @@ class CopyReader:
         self._on_read_failure = on_read_failure
         # The chunks of the last read. An unaligned read continues in them, so that a stream need not go back.
         self._start, self._data = 0, b""
+        self._announced: ByteRange | None = None
+        self._closed = False
+        self.reopen: Callable[[ByteRange | None], Awaitable[IBlobReader]] | None = None
 
     @property
     def is_verified(self) -> bool:
@@ -99,6 +104,8 @@ class CopyReader:
             if len(data) < end - offset:
                 raise BlobDamaged
         except BlobDamaged:
+            if await self._switch_reader(offset, end):
+                return await self.read(offset, length)
             report, self._on_damaged = self._on_damaged, do_nothing
             report()
             raise
@@ -106,6 +113,24 @@ class CopyReader:
             self._on_read_failure()
             raise
         return data
+
+    async def _switch_reader(self, offset: int, end: int) -> bool:
+        """Continue with the result of :attr:`reopen`. Return false if there is none to try."""
+        if self.reopen is None:
+            return False
+        other = await self.reopen(
+            ByteRange(offset, max(end, self._announced.end if self._announced else self.size))
+        )
+        assert isinstance(other, CopyReader)
+        self._reader.close()
+        self._reader, self._read_cached, self._on_damaged = other._reader, other._read_cached, other._on_damaged
+        self.checksums, self.reopen = other.checksums or self.checksums, None
+        if self._closed:
+            self.close()
+            raise PeerUnavailable("the read was aborted")
+        if self._announced is not None:
+            self.announce(self._announced)
+        return True
 
     def read_cached(self, offset: int, length: int) -> bytes | None:
         """Return a range that consists of whole chunks, if they are available immediately and intact."""
@@ -139,6 +164,7 @@ class CopyReader:
 
     def announce(self, span: ByteRange) -> None:
         """See :meth:`IRangeReader.announce`."""
+        self._announced = span
         if self.checksums is not None:
             span = ByteRange(*self.checksums.covering(span.start, span.end))
         if IRangeReader.providedBy(self._reader):
@@ -162,7 +188,7 @@ class CopyReader:
 
     def close(self) -> None:
         """See :meth:`IBlobReader.close`."""
-        self._data = b""
+        self._closed, self._data = True, b""
         self._reader.close()
 
 
