@@ -21,7 +21,7 @@ auth: {admins: [], root_user: null, root_password: null,
 log: {level: info, format: json}
 metrics: {listen_addr: "127.0.0.1:9090"}
 backend: {default_backend: localfs, localfs_root_path: /var/lib/callfs, inline_max_size: "0", garbage_delay: 1h,
-  tier_below_free: null,
+  tier_below_free: null, s3_cache_path: null, s3_cache_size: 10GiB,
   s3_key_prefix: "", s3_addressing: auto, s3_region: us-east-1, s3_server_side_encryption: "", s3_acl: "",
   internal_proxy_skip_tls_verify: false}
 metadata_store: {type: sqlite, pool_size: 8, redis_addr: "localhost:6379", redis_db: 0, redis_key_prefix: "callfs:",

@@ -158,6 +158,7 @@ class SweepContract(StoreTests):
         stray = self.make.blob().id
         named = {blob.id, blob.replicas[0].id, gone.id}
         assert await self.store.named_blobs([*named, stray]) == named
+        assert await self.store.named_blobs([*named, stray], with_garbage=False) == named - {gone.id}
         assert await self.store.named_blobs([]) == frozenset()
 
     async def test_condemning(self) -> None:

@@ -84,6 +84,7 @@ class TestTakingDown(SynchronousTestCase):
                 root=SimpleNamespace(unlock=self.step("unlock")),
             ),
             bucket=SimpleNamespace(blobs=place("s3"), bucket=SimpleNamespace(abort=self.step("s3 cut"))),
+            read_cache=SimpleNamespace(stored=SimpleNamespace(close=self.step("read cache"))),
             peer_clients=SimpleNamespace(peers=SimpleNamespace(close=self.step("peers"))),
             locks=SimpleNamespace(service=SimpleNamespace(close=self.step("locks"))),
             store=SimpleNamespace(close=self.step("store")),
@@ -101,7 +102,7 @@ class TestTakingDown(SynchronousTestCase):
         """Everything ends in the order of who needs whom, nothing is cut, and no timer stays."""
         self.successResultOf(self.begin())
         listeners = ("processes", "site", "webhooks", "feed", "transfers", "metrics site")
-        before = (*listeners, "thumbnails", "copies", "settled", "unfinished uploads")
+        before = (*listeners, "thumbnails", "copies", "settled", "unfinished uploads", "read cache")
         care = ("presence", "scrubber", "reconciler", "janitor")
         assert tuple(self.done) == (*before, *care, "localfs", "s3", "peers", "locks", "store", "unlock", "pools")
         assert self.clock.getDelayedCalls() == []
