@@ -154,6 +154,9 @@ backend:
   #s3_kms_key_id: null
   # Store each file's path and writer with its object, so that it can be recovered by name
   #s3_labels: false
+  # Keep downloaded content from S3 in an empty directory on this node, such as /var/cache/callfs
+  #s3_cache_path: null
+  #s3_cache_size: 10GiB
   # TLS verification of other nodes
   #internal_proxy_skip_tls_verify: false
   #internal_proxy_ca_file: null
