@@ -13,7 +13,6 @@ The server process, which builds a node from the configuration, starts it and st
 ``encryption.py``         Loads and confirms the encryption keys
 ``s3_api.py``             Builds the S3 API and its listener
 ``sftp.py``               Builds the SFTP server and its listener
-``read_cache.py``         Builds the cache of the bucket's content
 ``space.py``              Builds the early purge of history, and the guards that wait for it
 ``rewinds.py``            Builds the service that notices lost commits of PostgreSQL or Redis
 ``bucket_checks.py``      Builds the checks that nodes and databases agree on the bucket

@@ -11,10 +11,14 @@ from typing import ParamSpec, TypeVar
 import msgspec
 from twisted.logger import Logger
 
-from callfs.backends.read_cache.directory import CacheDirectory, DirectoryRefused, NewFile
-from callfs.backends.read_cache.files import blob_id_of
-from callfs.backends.read_cache.store import Report
-from callfs.backends.read_cache.threads import CacheThreads
+from callfs.backends.read_cache.interfaces import (
+    DirectoryRefused,
+    ICacheDirectory,
+    ICacheThreads,
+    NewFile,
+    Report,
+    blob_id_of,
+)
 from callfs.errors import CallFSError, StartupError
 from callfs.ids import key_number
 from callfs.jobs.services import new_job
@@ -44,7 +48,7 @@ class CacheKeeper(PeriodicService):
     :param thread: the single thread in which ``directory`` is used.
     """
 
-    def __init__(self, context: StorageContext, directory: CacheDirectory, thread: CacheThreads) -> None:
+    def __init__(self, context: StorageContext, directory: ICacheDirectory, thread: ICacheThreads) -> None:
         super().__init__(new_job(context, "s3_cache", "s3_cache", "janitor_failed", self._run, INTERVAL_SECONDS))
         self._context = context
         self.directory = directory

@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IReactorTime
 
 from callfs.backends.interfaces import IBlobBackend, IPeers
-from callfs.backends.read_cache.backend import ReadCache
+from callfs.backends.read_cache.interfaces import IReadCache
 from callfs.encryption.keys import Key, Keyring
 from callfs.errors import BadRequest, KeyUnavailable, PeerUnavailable
 from callfs.ids import TokenBytes, new_blob_id, new_small_blob_id, with_key_number
@@ -171,7 +171,7 @@ class StorageContext:
     memory: TransferMemory
     s3_upload_slots: Slots
     recent_metadata: IMetadataStore | None = None
-    read_cache: ReadCache | None = None
+    read_cache: IReadCache | None = None
     without_cache: StorageContext | None = None
     failpoint: Failpoint = no_failpoint
     background: BackgroundTasks = field(default_factory=BackgroundTasks)

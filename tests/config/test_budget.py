@@ -8,6 +8,8 @@ from callfs.config.budget import budget_doubts, divide
 from callfs.config.schema import GIB, MIB, BackendConfig, Config, LimitsConfig, ServerConfig, ThumbnailsConfig
 from callfs.config.sources import ConfigurationError
 
+SHARES = ("transfer_bytes", "part_bytes", "decoder_bytes")
+
 
 @pytest.mark.parametrize(
     ("total", "workers", "hashes", "decoders", "decoder_mib"),
@@ -25,6 +27,22 @@ def test_the_shares_fit(total):
     processes = 1 if budget.workers == 1 else budget.workers + 1
     transfers = processes * (budget.transfer_bytes + budget.part_bytes)
     assert transfers + budget.decoders * budget.decoder_bytes + budget.password_hashes * 64 * MIB < total
+
+
+def test_the_read_cache_takes_its_share(tmp_path):
+    plain = BackendConfig(s3_bucket_name="b")
+    without, large, small = (
+        divide(Config(backend=backend), 1, GIB)
+        for backend in (
+            plain,
+            replace(plain, s3_cache_path=tmp_path, s3_cache_size=1000 * GIB),
+            replace(plain, s3_cache_path=tmp_path, s3_cache_size=MIB),
+        )
+    )
+    assert (without.cache_files, large.cache_files // 10_000, small.cache_files) == (0, 16, 256)
+    assert large.cache_buffer_bytes == 32 * MIB
+    saved = sum(getattr(without, name) - getattr(large, name) for name in SHARES)
+    assert saved == large.cache_files * 400 + large.cache_buffer_bytes
 
 
 @pytest.mark.parametrize(("total", "connections"), [(768 * MIB, 12), (GIB, 16), (16 * GIB, 64)])

@@ -22,6 +22,7 @@ from callfs.config.schema import (
     ServerConfig,
 )
 from callfs.config.secret import Secret
+from callfs.config.shared import shared_settings
 from callfs.config.sources import ConfigurationError, Problem
 from callfs.model import ErasurePlacement
 from callfs.runtime.quantities import bytes_from_text, seconds_from_text, text_from_bytes, text_from_seconds
@@ -370,6 +371,22 @@ class TestDerived:
             instance_discovery=InstanceDiscoveryConfig(instance_id="n1"), raft=RaftConfig(bind_addr="h:1")
         )
         assert (config.raft_node_id, config.raft_advertise_addr, config.raft_metadata) == ("n1", "h:1", False)
+
+    @pytest.mark.parametrize(
+        ("settings", "problem"),
+        [
+            ("s3_cache_path: /c", "s3_cache_path: needs backend.s3_bucket_name"),
+            ("s3_bucket_name: b, s3_cache_size: 1GiB", "s3_cache_size: needs backend.s3_cache_path"),
+            ("s3_bucket_name: b, s3_cache_path: /c, s3_cache_size: 20", "s3_cache_size: .*at least"),
+        ],
+    )
+    def test_a_read_cache_that_would_do_nothing_is_refused(self, folder, settings, problem):
+        with pytest.raises(ConfigurationError, match=problem):
+            folder.load(f"backend: {{{settings}}}")
+
+    def test_the_read_cache_stays_on_its_machine(self, folder):
+        config = folder.load("backend: {s3_bucket_name: b, s3_cache_path: /c, s3_cache_size: 1GiB}").config
+        assert [key for key in shared_settings(config) if "s3_" in key] == ["backend.s3_bucket_name"]
 
     def test_shard_path(self, folder: Folder) -> None:
         """The obsolete setting is accepted with a warning."""

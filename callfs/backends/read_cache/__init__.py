@@ -8,14 +8,15 @@ Every process reads and writes the cache's files itself, but only the main proce
 (:mod:`callfs.jobs.read_cache`). It therefore knows their total size, and a late write cannot bring back a deleted
 file.
 
-================  ==============================================================================
-``backend.py``    The wrapper, which is the entry point of this package
-``reader.py``     Reads a blob from the cache, and chooses the ranges to request for the rest
-``fetches.py``    The requests to the bucket, which the readers of a process share
-``store.py``      One process's access to the files: lookups and queued writes
-``files.py``      The layout of the directory, and the format of its files
-``directory.py``  Creates and deletes the files within the size limit
-``index.py``      The eviction policy
-``threads.py``    Threads whose callers stop waiting for a slow disk
-================  ==============================================================================
+=================  ==============================================================================
+``interfaces.py``  What the layers above know of the cache
+``backend.py``     The wrapper, which is the entry point of this package
+``reader.py``      Reads a blob from the cache, and chooses the ranges to request for the rest
+``fetches.py``     The requests to the bucket, which the readers of a process share
+``store.py``       One process's access to the files: lookups and queued writes
+``files.py``       The layout of the directory, and the format of its files
+``directory.py``   Creates and deletes the files within the size limit
+``index.py``       The eviction policy
+``threads.py``     Threads whose callers stop waiting for a slow disk
+=================  ==============================================================================
 """

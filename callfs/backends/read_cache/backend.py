@@ -41,7 +41,7 @@ class CachingBackend:
         return getattr(self._backend, name)
 
     def read_now(self, blob_id: str) -> bytes | None:
-        """Return a blob as it is stored, if it has a single block and that is in memory."""
+        """See :meth:`callfs.backends.read_cache.interfaces.CachedBlobs.read_now`."""
         block = self._store.get_now(blob_id, 0) if is_blob_id(blob_id) else None
         if block is None or block.object_size > BLOCK_BYTES:
             return None
@@ -98,7 +98,7 @@ class CachingBackend:
         return sidecar
 
     def discard(self, blob_ids: Iterable[str]) -> None:
-        """Remove blobs from the cache, because the bucket may have sent damaged content."""
+        """See :meth:`callfs.backends.read_cache.interfaces.CachedBlobs.discard`."""
         self._store.discard(blob_ids)
 
     @returns_deferred
@@ -110,12 +110,7 @@ class CachingBackend:
 
 @dataclass(frozen=True)
 class ReadCache:
-    """
-    The read cache of a process.
-
-    :param blobs: the bucket as downloads see it, with the encryption above the cache.
-    :param stored: the wrapper below the encryption.
-    """
+    """See :class:`callfs.backends.read_cache.interfaces.IReadCache`."""
 
     blobs: IBlobBackend
     stored: CachingBackend

@@ -7,12 +7,10 @@ import os
 import stat
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
-from typing import Protocol
 
-import msgspec
-
-from callfs.backends.read_cache.files import BLOCKS_DIRECTORY, FILE_NAME, BlockFiles, blob_id_of
+from callfs.backends.read_cache.files import BLOCKS_DIRECTORY, FILE_NAME, BlockFiles
 from callfs.backends.read_cache.index import Index
+from callfs.backends.read_cache.interfaces import CacheDisk, DirectoryRefused, NewFile, blob_id_of
 
 _TAG_NAME = "CACHEDIR.TAG"
 """The file by which backup tools recognize a cache, as in the Cache Directory Tagging Specification."""
@@ -33,51 +31,15 @@ _POPULAR_BIT = stat.S_ISVTX
 _CREATE_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
 
 
-class DirectoryRefused(OSError):
-    """The directory has other content, or another node is using it."""
-
-
-class NewFile(msgspec.Struct, frozen=True, array_like=True):
-    """
-    A file to which a process wants to write blocks.
-
-    :param size: its size once it is complete.
-    :param has_first_block: whether they include its first one. If not, they may continue an earlier write.
-    """
-
-    name: str
-    size: int
-    has_first_block: bool
-
-
-class CacheDisk(Protocol):
-    """
-    The disk of a cache. Its methods block.
-
-    :ivar is_shared: whether the node stores anything else on it.
-    :ivar has_blobs: whether that includes its blobs.
-    """
-
-    is_shared: bool
-    has_blobs: bool
-
-    def identify(self) -> None:
-        """Update the attributes. The directory exists."""
-
-    def spare_bytes(self) -> int:
-        """Return the space that the cache may still take, or must give up if it is negative."""
-
-
 def _disk_bytes(size: int) -> int:
     return size + -size % _PAGE_BYTES + _ENTRY_BYTES
 
 
 class CacheDirectory:
     """
-    The directory of a cache. Its methods block, must not overlap, and raise ``OSError`` if the disk fails.
+    The implementation of :class:`ICacheDirectory`.
 
     :param max_files: the number of files for which the index has memory.
-    :ivar is_indexing: whether :meth:`refresh` is reading the directory, which can take minutes.
     """
 
     def __init__(self, files: BlockFiles, disk: CacheDisk, max_bytes: int, max_files: int) -> None:
@@ -93,19 +55,15 @@ class CacheDirectory:
 
     @property
     def used_bytes(self) -> int:
-        """The space that the files take once they are complete. Any thread may read this."""
+        """See :attr:`ICacheDirectory.used_bytes`."""
         return self._index.total_bytes
 
     def may_have(self, name: str) -> bool:
-        """Return whether a file can exist. It can unless this process has an index. Any thread may call this."""
+        """See :meth:`ICacheDirectory.may_have`."""
         return name in self._index or not self._indexed
 
     def refresh(self) -> None:
-        """
-        Lock and index the directory, at the first call and whenever it has been deleted or replaced.
-
-        :raises DirectoryRefused: it has other content, or another node is using it.
-        """
+        """See :meth:`ICacheDirectory.refresh`."""
         if self._lock is not None and self._identity() == self._indexed:
             return
         self.close()
@@ -178,7 +136,7 @@ class CacheDirectory:
                             yield status.st_mtime, entry.name, status.st_size, bool(status.st_mode & _POPULAR_BIT)
 
     def create(self, files: Sequence[NewFile]) -> list[str]:
-        """Make room for some files, create those that do not exist, and return the names of those that fit."""
+        """See :meth:`ICacheDirectory.create`."""
         limit = self._limit(0)
         fitting = [file for file in files if _disk_bytes(file.size) <= limit]
         self._evict(limit)
@@ -201,19 +159,19 @@ class CacheDirectory:
             os.close(os.open(path, _CREATE_FLAGS, _FILE_MODE))
 
     def mark_read(self, names: Collection[str]) -> None:
-        """Record that some files have been read."""
+        """See :meth:`ICacheDirectory.mark_read`."""
         for name in names:
             self._index.mark_read(name)
 
     def promote(self, names: Collection[str]) -> None:
-        """Make some files popular."""
+        """See :meth:`ICacheDirectory.promote`."""
         for name in names:
             if self._index.promote(name):
                 with suppress(OSError):
                     os.chmod(self._files.path(name), _FILE_MODE | _POPULAR_BIT)
 
     def shrink(self, wanted_bytes: int) -> bool:
-        """Evict files until the limits hold with ``wanted_bytes`` to spare, and return whether any were evicted."""
+        """See :meth:`ICacheDirectory.shrink`."""
         before = self.used_bytes
         while len(self._index) and self.used_bytes > (limit := self._limit(wanted_bytes)):
             self._evict(limit)  # an incomplete file frees less than its size
@@ -234,7 +192,7 @@ class CacheDirectory:
                     raise
 
     def blob_ids(self) -> list[str]:
-        """Return the IDs of the blobs of which anything is cached. This includes :meth:`refresh`."""
+        """See :meth:`ICacheDirectory.blob_ids`."""
         try:
             os.stat(self._files.blocks_path)
         except (FileNotFoundError, NotADirectoryError):
@@ -243,11 +201,11 @@ class CacheDirectory:
         return list({blob_id_of(name) for name in self._index.names()})
 
     def files_of(self, blob_ids: Collection[str]) -> list[str]:
-        """Return the names of the files of some blobs."""
+        """See :meth:`ICacheDirectory.files_of`."""
         return [name for name in self._index.names() if blob_id_of(name) in blob_ids]
 
     def delete(self, names: Collection[str]) -> list[OSError]:
-        """Delete some files, and return the errors for those that remain."""
+        """See :meth:`ICacheDirectory.delete`."""
         errors = []
         for name in names:
             try:

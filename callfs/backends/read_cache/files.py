@@ -22,6 +22,7 @@ from pathlib import Path
 import msgspec
 
 from callfs.backends.localfs.system_calls import CachedOpener, CachedReader, open_blob
+from callfs.backends.read_cache.interfaces import blob_id_of
 from callfs.backends.sidecars import CHUNK_BYTES, crc32
 from callfs.runtime.mounts import file_system_type
 
@@ -34,7 +35,6 @@ SIDECAR_SUFFIX = "s"
 """The name of a sidecar is the ID of its blob followed by this."""
 FILE_NAME = re.compile(r"[0-9a-z]{26}s?\.\d+")
 
-_ID_LENGTH = 26
 _HEADER = struct.Struct(">QI")
 _SLOT_BYTES = _HEADER.size + BLOCK_BYTES
 _WRITE_FLAGS = os.O_WRONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
@@ -59,11 +59,6 @@ def file_name(name: str, index: int) -> str:
     return f"{name}.{index // BLOCKS_PER_FILE}"
 
 
-def blob_id_of(name: str) -> str:
-    """Return the blob ID in the name of an object or a file."""
-    return name[:_ID_LENGTH]
-
-
 def full_file_bytes(index: int, object_size: int) -> int:
     """Return the size that a block's file has once all its blocks are written."""
     start = (index - index % BLOCKS_PER_FILE) * BLOCK_BYTES
@@ -74,7 +69,7 @@ def _offset(index: int) -> int:
     return index % BLOCKS_PER_FILE * _SLOT_BYTES
 
 
-def _header(name: str, index: int, block: Block) -> bytes:
+def _checksum_header(name: str, index: int, block: Block) -> bytes:
     identity = crc32(f"{name} {index} {block.object_size}".encode(), 0)
     return _HEADER.pack(block.object_size, crc32(block.data, identity))
 
@@ -99,7 +94,7 @@ class BlockFiles:
 
     def path(self, file: str) -> str:
         """Return the path of a file."""
-        return f"{self.blocks_path}/{file[_ID_LENGTH - 1]}/{file}"
+        return f"{self.blocks_path}/{blob_id_of(file)[-1]}/{file}"
 
     def read_now(self, name: str, index: int) -> Block | None:
         """Return a block if it is intact and in the page cache. This never waits or fails."""
@@ -136,7 +131,7 @@ class BlockFiles:
             block = Block(read(_offset(index) + _HEADER.size, length), object_size)
         finally:
             os.close(descriptor)
-        if header != _header(name, index, block):
+        if header != _checksum_header(name, index, block):
             raise OSError(errno.EBADMSG, "a block is damaged", self.path(file_name(name, index)))
         return block
 
@@ -168,6 +163,6 @@ class BlockFiles:
             for name, index, block in blocks:
                 if os.pwrite(descriptor, block.data, _offset(index) + _HEADER.size) < len(block.data):
                     raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), self.path(file))
-                os.pwrite(descriptor, _header(name, index, block), _offset(index))
+                os.pwrite(descriptor, _checksum_header(name, index, block), _offset(index))
         finally:
             os.close(descriptor)

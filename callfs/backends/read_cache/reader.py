@@ -7,7 +7,8 @@ from zope.interface import implementer
 
 from callfs.backends.interfaces import BlobDamaged, BlobMissing, ICachedReader, IRangeReader, ISuspendableReader
 from callfs.backends.read_cache.fetches import SHORT_FETCH_BLOCKS, Fetch, Fetches, OpenRange
-from callfs.backends.read_cache.files import BLOCK_BYTES, Block, blob_id_of, block_count
+from callfs.backends.read_cache.files import BLOCK_BYTES, Block, block_count
+from callfs.backends.read_cache.interfaces import blob_id_of
 from callfs.backends.read_cache.store import BlockStore
 from callfs.errors import PeerUnavailable
 from callfs.model import ByteRange

@@ -15,16 +15,15 @@ from contextlib import suppress
 import msgspec
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
-from callfs.backends.read_cache.directory import NewFile
 from callfs.backends.read_cache.files import (
     BLOCK_BYTES,
     BLOCKS_PER_FILE,
     Block,
     BlockFiles,
-    blob_id_of,
     file_name,
     full_file_bytes,
 )
+from callfs.backends.read_cache.interfaces import NewFile, Report, blob_id_of
 from callfs.backends.read_cache.threads import CacheThreads, too_slow
 from callfs.errors import CallFSError
 from callfs.runtime import requesters
@@ -55,25 +54,6 @@ _BLOCKS_AFTER_DAMAGE = 32
 
 _Batch = dict[str, list[tuple[str, int, Block]]]
 """The object's name, the index and the content of some blocks, by the name of their file."""
-
-
-class Report(msgspec.Struct, array_like=True):
-    """
-    A process's message to the main process. The response lists the created files, or is ``None`` after a failure.
-
-    :param read: the files from which blocks have been read.
-    :param reread: those of them that have proved popular.
-    :param damaged: the files to delete.
-    :param discarded: the IDs of the blobs whose files to delete.
-    :param error: a description of the latest failure.
-    """
-
-    new: list[NewFile] = []
-    read: set[str] = set()
-    reread: set[str] = set()
-    damaged: set[str] = set()
-    discarded: set[str] = set()
-    error: str = ""
 
 
 _decode_response = msgspec.msgpack.Decoder(list[str] | None).decode

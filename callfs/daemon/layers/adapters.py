@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from callfs.backends.interfaces import IBlobBackend
 from callfs.backends.read_cache.backend import ReadCache
 from callfs.config.schema import Config
+from callfs.daemon.layers.read_cache import build_read_cache
 from callfs.daemon.layers.runtime import Runtime
 from callfs.daemon.metadata import (
     Locks,
@@ -18,7 +19,6 @@ from callfs.daemon.metadata import (
 )
 from callfs.daemon.node_jobs import GetJobs
 from callfs.daemon.process import CLOCK, wall_clock
-from callfs.daemon.read_cache import build_read_cache
 from callfs.daemon.settings import (
     encode_secrets,
 )

@@ -10,13 +10,13 @@ from callfs.daemon.bucket_checks import BucketChecks, NodeBucketReports
 from callfs.daemon.health import NodeReports
 from callfs.daemon.layers.adapters import Adapters
 from callfs.daemon.layers.files import Files
+from callfs.daemon.layers.read_cache import build_cache_keeper
 from callfs.daemon.layers.runtime import Runtime
 from callfs.daemon.metadata import (
     extra_connection,
 )
 from callfs.daemon.node_jobs import Jobs
 from callfs.daemon.process import CLOCK, wall_clock
-from callfs.daemon.read_cache import build_cache_keeper
 from callfs.daemon.rewinds import build_rewind_watch
 from callfs.daemon.settings import (
     scrub_settings,

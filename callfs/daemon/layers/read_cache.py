@@ -1,4 +1,4 @@
-"""Construction of the read cache (part of the composition root)."""
+"""The steps that build the read cache: its part in every process, and its keeper among the jobs."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ def _threads(runtime: Runtime, count: int, timeout_seconds: float) -> CacheThrea
 
 
 class _CacheDisk:
-    """See :class:`callfs.backends.read_cache.directory.CacheDisk`."""
+    """See :class:`callfs.backends.read_cache.interfaces.CacheDisk`."""
 
     def __init__(self, path: Path, config: Config, disk: LocalDisk | None) -> None:
         self.has_blobs = self.is_shared = False
