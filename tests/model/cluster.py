@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from functools import partial
 from random import Random
 from types import SimpleNamespace
@@ -30,7 +31,8 @@ from callfs.runtime.clock import NodeClock
 from callfs.runtime.periodic_job import LeaseState
 from callfs.runtime.threads import SynchronousRunner
 from callfs.storage.settings import EngineSettings, ErasureSettings, JanitorSettings
-from tests.model.disks import Disk, PartialUploads
+from tests.model.caches import CacheDisk, DaemonCache
+from tests.model.disks import Disk, PartialUploads, RangeBucket
 from tests.model.scheduler import Scheduler, State
 from tests.support import unguarded
 from tests.support.encryption import confirmed_keyring
@@ -43,7 +45,7 @@ THRESHOLD = 8192
 PROFILES = ((2, 1), (4, 2), (2, 2), (3, 2))
 REPAIR_DELAY_SECONDS = 30.0
 _CAPACITY = 1 << 30
-_SYNCHRONOUS = ("supports", "close", "abort", "fileno", "start_hashing", "read_cached")
+_SYNCHRONOUS = ("supports", "close", "abort", "fileno", "start_hashing", "read_cached", "announce")
 
 
 class _Scheduled:
@@ -202,9 +204,14 @@ class Daemon(Process):
             "is_rewound": rewinds.is_rewound,
             "may_delete_objects": rewinds.may_delete_objects,
         }
+        self.cache = None if node.cache is None else DaemonCache(self)
+        if self.cache is not None:
+            parts["read_cache"] = self.cache.read_cache
         self.context = context = unguarded.storage_context(
             **parts, maintenance=LeaseState(isinstance(cluster.store, ServerStore))
         )
+        if self.cache is not None:
+            self.cache.add_keeper(context)
         self.clock_watch = ClockWatch(context, clock)
         self.reconciler = Reconciler(context, REPAIR_DELAY_SECONDS)
         self.scrubber = Scrubber(context, cluster.scrub_settings)
@@ -250,6 +257,11 @@ class Daemon(Process):
             **parts,
         )
 
+    def crash(self):
+        super().crash()
+        if self.cache is not None:
+            self.cache.unlock()
+
     def _free_space(self, _request):
         """Stand in for the early purge."""
         self.cluster.is_store_full = False
@@ -263,8 +275,12 @@ class Daemon(Process):
     async def start(self):
         await self.heartbeat.register()
         await self.clock_watch.check()
+        if self.cache is not None:
+            await self.cache.keeper.open()
         self.node.server = self
         self.services = [self.clock_watch, self.heartbeat, self.scrubber, self.reconciler, self.janitor]
+        if self.cache is not None:
+            self.services.append(self.cache.keeper)
         if self.context.maintenance.is_contested:
             self.services.insert(0, MaintenanceLease(self.context, lambda: True))
         for service in self.services:
@@ -279,12 +295,13 @@ class Node:
     :ivar started_at: when that daemon was started, in seconds.
     :ivar clock_error: how far its system clock is ahead, in microseconds.
     :ivar damaged_inline: the IDs of the inline content that is damaged in its copy of the metadata.
+    :ivar cache: the disk of its read cache, if it has one.
     """
 
     def __init__(self, name, zone, disk):
         self.id, self.zone, self.disk = name, zone, disk
         self.started_at, self.clock_error, self.damaged_inline = 0.0, 0, set()
-        self.witness = MemoryWitness()
+        self.witness, self.cache = MemoryWitness(), None
         self.server = SimpleNamespace(state=State.DEAD, crash=lambda: None)
 
     @property
@@ -296,15 +313,17 @@ class Cluster:
     """
     A cluster whose shape and settings follow from a seed.
 
+    :param cache_directory: if given, the cluster has a bucket, and each node has a read cache below this path.
     :ivar nodes: the registered nodes. ``all_nodes`` also has the forgotten ones.
     :ivar observed_store: the store as the processes see it.
     :ivar outages: the number of faults so far that made a node unavailable or full.
     :ivar failovers: the number of times that the nodes have reached another database server.
     :ivar is_store_full: whether the store refuses the commands that need space.
+    :ivar cache_counts: how often each event has occurred in any read cache.
     :ivar events: the history so far, for the report of a failure.
     """
 
-    def __init__(self, store, seed, has_keys=False):
+    def __init__(self, store, seed, has_keys=False, cache_directory=None):
         self.keys = confirmed_keyring() if has_keys else Keyring()
         self.random = random = Random(seed)
         self.store = self.observed_store = store
@@ -318,6 +337,9 @@ class Cluster:
         self.size = 3 + seed % 4
         self.zone_count = random.choice((None, None, 2, 3, 3, 4))
         self.bucket = Disk("s3", self.now) if random.random() < 0.5 else None
+        self._cache_directory, self.cache_counts = cache_directory, Counter()
+        if cache_directory is not None:
+            self.bucket = RangeBucket("s3", self.now)
         self.bucket_server = SimpleNamespace(state=State.RUNNING)
         self.reports_space = random.random() < 0.5
         data_shards, parity_shards = random.choice(PROFILES)
@@ -398,6 +420,8 @@ class Cluster:
         name = f"node-{number + 1}"
         zone = name if self.zone_count is None else f"zone-{number % self.zone_count + 1}"
         node = self.nodes[name] = self.all_nodes[name] = Node(name, zone, Disk("localfs", self.now))
+        if self._cache_directory is not None:
+            node.cache = CacheDisk(self._cache_directory / name, self.random)
         await self.start(node)
 
     async def stop(self):

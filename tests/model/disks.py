@@ -7,7 +7,13 @@ import hashlib
 from twisted.internet.defer import succeed
 from zope.interface import implementer
 
-from callfs.backends.interfaces import CommittedBlob, IPartialUpload, IPartialUploadStore, ISidecarBackend
+from callfs.backends.interfaces import (
+    CommittedBlob,
+    IPartialUpload,
+    IPartialUploadStore,
+    IRangeBackend,
+    ISidecarBackend,
+)
 from callfs.backends.localfs.disk import no_space_error
 from callfs.ids import key_number
 from tests.support.memory_backend import MemoryBackend
@@ -59,6 +65,14 @@ class Disk(MemoryBackend):
         self._sidecars.clear()
         for blob_id, data in contents.items():
             self.overwrite(blob_id, data)
+
+
+@implementer(IRangeBackend)
+class RangeBucket(Disk):
+    """A bucket that also opens ranges, as a read cache requires."""
+
+    def open_range(self, blob_id, span):
+        return self.open(blob_id)
 
 
 @implementer(IPartialUploadStore)

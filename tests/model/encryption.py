@@ -21,6 +21,10 @@ class EncryptionSteps:
         self._random = cluster.random
         self._active, self._except_disks = 0, False
 
+    @property
+    def is_active(self):
+        return bool(self._active)
+
     async def change_key(self):
         cluster, random = self._cluster, self._random
         self._active = random.choice([each for each in (0, *cluster.keys.loaded) if each != self._active])

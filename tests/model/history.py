@@ -10,6 +10,7 @@ from tests.model.faults import Faults
 from tests.model.guards import check_guards
 from tests.model.parts import UnsignedParts
 from tests.model.properties import Properties
+from tests.model.read_cache import CacheSteps
 from tests.model.rewinds import Rewinds
 from tests.model.tiering import TieringSteps
 
@@ -24,14 +25,15 @@ class History:
     One run of the model.
 
     :param store: an open and empty metadata store.
-    :param directory: an empty directory for backups.
+    :param directory: an empty directory for backups and caches.
     :param has_keys: whether the history also enables, rotates and disables encryption, and rewrites content.
     :param checkpoint: see :class:`Rewinds`. It is ``None`` if the store cannot go back in time.
+    :param has_caches: whether the nodes have read caches, which the history damages and deletes.
     """
 
-    def __init__(self, store, seed, directory, has_keys=False, checkpoint=None):
+    def __init__(self, store, seed, directory, has_keys=False, checkpoint=None, has_caches=False):
         self._checkpoint = checkpoint
-        self.cluster = cluster = Cluster(store, seed, has_keys)
+        self.cluster = cluster = Cluster(store, seed, has_keys, directory / "caches" if has_caches else None)
         self._properties = cluster.observed_store = Properties(cluster)
         self._faults = faults = Faults(cluster, self._properties)
         self._clients = clients = Clients(cluster, self._properties, faults, directory)
@@ -76,13 +78,17 @@ class History:
         self._has_keys = has_keys
         if has_keys:
             self._weights |= {encryption.change_key: 8, encryption.rewrite: 8, encryption.rewrite_with_crash: 4}
+        self._caches = None
+        if has_caches:
+            self._caches = caches = CacheSteps(cluster, self._properties, faults, clients, encryption)
+            self._weights |= {caches.download: 40, caches.damage_cache: 12, caches.lose_cached_object: 2}
 
     async def run(self):
         cluster, clients, faults = self.cluster, self._clients, self._faults
         for _ in range(cluster.size):
             await cluster.add_node()
         await cluster.scheduler.wait(1)
-        for _ in range(EPISODES):
+        for _ in range(EPISODES if self._caches is None else 1):
             await self._episode()
             faults.disarm_failpoints()
             faults.resume_bucket()
@@ -99,6 +105,11 @@ class History:
                 await self._encryption.rewrite_all()
             for path in clients.contents:
                 await clients.read(path)
+        await (self._run_fixed_steps() if self._caches is None else self._run_fixed_steps_with_caches())
+        assert list(await cluster.store.verify()) == []
+
+    async def _run_fixed_steps(self):
+        cluster, clients, faults = self.cluster, self._clients, self._faults
         await clients.back_up_while_the_backup_rots()
         await self._bad_year.restart_often_while_a_disk_rots()
         await clients.back_up_by_calendar_with_a_wrong_clock()
@@ -109,7 +120,14 @@ class History:
         if cluster.bucket is not None:
             await TieringSteps(cluster, self._properties, faults, clients, self._settle).enter_and_leave()
         await check_guards(cluster, self._properties, clients)
-        assert list(await cluster.store.verify()) == []
+
+    async def _run_fixed_steps_with_caches(self):
+        """Take only the steps that involve the bucket's content, and the slow ones in only some histories."""
+        cluster, clients = self.cluster, self._clients
+        await self._caches.run_all(self._has_keys)
+        await self._repair_from_backup()
+        if cluster.random.random() < 0.4:
+            await TieringSteps(cluster, self._properties, self._faults, clients, self._settle).enter_and_leave()
 
     async def _repair_from_backup(self):
         """This follows the episodes, so that the seeds keep their histories."""
@@ -179,3 +197,5 @@ class History:
         assert properties.copying() == before, "copying does not stop"
         assert not await properties.check_index(), "the index lists removed files"
         await properties.check_reports(is_scrubbed=True)
+        if self._caches is not None:
+            await self._caches.check_removal()

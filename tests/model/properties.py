@@ -18,7 +18,15 @@ from functools import partial
 from callfs.errors import InsufficientStorage, OutcomeUnknown
 from callfs.jobs.redundancy import description
 from callfs.jobs.redundancy.status import read_status
-from callfs.metadata.commands import CreateFile, PutFile, Relocate, RepairInline, SetDirectory, UpdateGoal
+from callfs.metadata.commands import (
+    CreateFile,
+    MarkDamaged,
+    PutFile,
+    Relocate,
+    RepairInline,
+    SetDirectory,
+    UpdateGoal,
+)
 from callfs.metadata.decisions.instances import draining_in
 from callfs.metadata.records import prefix_range
 from callfs.metadata.storage.layout import INDEX_PREFIX, Layout, index_record
@@ -74,12 +82,13 @@ class Properties:
     :ivar client_chooses_form: whether the write in flight has options that override ``erasure.automatic``.
     :ivar lost_response: whether the next change of a file fails ``before`` or ``after`` it is applied, if at all.
     :ivar exported: the files in the latest export.
+    :ivar check_marks: if set, it is awaited with each ``MarkDamaged`` before that takes effect.
     """
 
     def __init__(self, cluster):
         self.tampered, self.damaged = set(), set()
         self.client_chooses_form = False
-        self.exported = self.lost_response = None
+        self.exported = self.lost_response = self.check_marks = None
         self._cluster, self._store = cluster, cluster.store
         self._policies, self._polled = {}, {}
         self._relocations = self.goal_updates = 0
@@ -158,6 +167,8 @@ class Properties:
 
     async def _apply(self, command):
         before = await self._store.get_by_id(command.inode_id) if isinstance(command, Relocate) else None
+        if isinstance(command, MarkDamaged) and self.check_marks is not None:
+            await self.check_marks(command)
         self._polled.clear()
         result = await self._store.apply(command)
         self.goal_updates += isinstance(command, UpdateGoal)
