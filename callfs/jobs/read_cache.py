@@ -138,8 +138,9 @@ class CacheKeeper(PeriodicService):
         if (seconds := self._context.clock.seconds()) >= self._warned_seconds + _WARNING_INTERVAL_SECONDS:
             self._warned_seconds = seconds
             _log.warn(
-                "the cache in backend.s3_cache_path failed: {reason}; downloads use the bucket instead. Further "
-                "failures within a day are only counted in callfs_errors_total",
+                "the cache in backend.s3_cache_path failed: {reason}. Downloads use the bucket instead. Check its "
+                "disk, and that the daemon's user and sandbox may write there. Further failures within a day are "
+                "only counted in callfs_errors_total",
                 event="s3_cache_failed",
                 reason=reason,
             )

@@ -81,7 +81,7 @@ class CacheDirectory:
         """Lock the directory, and create what it lacks unless it is read-only."""
         path = self._files.directory
         if not path.exists():
-            path.mkdir(0o700, parents=True)
+            os.makedirs(os.path.realpath(path), 0o700)  # it may be the target of a symbolic link
         if not path.is_dir():
             raise DirectoryRefused(f"{path} is not a directory")
         if foreign := sorted(set(os.listdir(path)) - _OWN_NAMES):
@@ -146,6 +146,7 @@ class CacheDirectory:
             if file.has_first_block and self._index.was_evicted(file.name):
                 self.promote([file.name])
             self._evict(limit)
+        self.shrink(0)  # the files have also taken inodes
         return [file.name for file in fitting]
 
     def _create(self, name: str) -> None:

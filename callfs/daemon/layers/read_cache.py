@@ -36,8 +36,8 @@ _MARGIN_BYTES = 256 * MIB
 """The distance that the cache keeps from the early purge. The thumbnail cache keeps less, and so has priority."""
 _MARGIN_DIVISOR = 20
 """The margin is at most a twentieth of its disk. So is all that stays free on a disk without the node's data."""
-_BYTES_PER_INODE = 4096
-"""The least that a file takes."""
+_MIN_FILE_BYTES, _MAX_FILE_BYTES = 4096, 2 * MIB
+"""Bounds on the space of a file, by which inodes are expressed as space."""
 
 
 def build_read_cache(
@@ -117,7 +117,8 @@ class _CacheDisk:
         if not status.f_files:  # the file system allocates inodes on demand
             return spare
         # Small files can use up the inodes first, and the node's writes would then fail too.
-        return min(spare, (status.f_favail - status.f_files // _MARGIN_DIVISOR) * _BYTES_PER_INODE)
+        inodes = status.f_favail - status.f_files // _MARGIN_DIVISOR
+        return min(spare, inodes * (_MAX_FILE_BYTES if inodes > 0 else _MIN_FILE_BYTES))
 
 
 def _is_same_file_system(first: Path, second: Path) -> bool:

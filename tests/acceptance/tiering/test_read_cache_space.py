@@ -81,8 +81,10 @@ def test_it_leaves_inodes_and_tolerates_a_read_only_disk(start_daemon, disk):
         for path, content in files.items():
             client.write(path, content)
             assert client.read(path) == content
+        client.write("/large", large := os.urandom(3 * MIB))
+        assert client.read("/large") == large
         assert node.terminate() == 0
-        assert cached_bytes(disk)
+        assert cached_bytes(disk) > MIB
         assert os.statvfs(disk.inside).f_favail >= 2
         assert "s3_cache_failed" not in node.log_text()
 
