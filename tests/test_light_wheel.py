@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import sys
 import venv
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from importlib.metadata import distribution
 
@@ -105,6 +106,23 @@ SESSION = """
 """Each line has an exit status, the arguments, and optionally a part of the output."""
 STEPS = [(int(line[0]), *line[2:].partition(" | ")[::2]) for line in SESSION.strip().splitlines()]
 
+FORKING_SHELL = """
+import json, os, runpy, sys
+import callfs.cli, callfs.client
+
+for request in sys.stdin:
+    if pid := os.fork():
+        print(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]), flush=True)
+        continue
+    sys.stdin = open("typed")
+    output = os.open("output", os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
+    for source, target in ((sys.stdin.fileno(), 0), (output, 1), (output, 2)):
+        os.dup2(source, target)
+    sys.argv = ["bin/callfs", *json.loads(request)]
+    runpy.run_path(sys.argv[0], run_name="__main__")
+"""
+"""Runs the installed script for each list of arguments, in a process that has only the common imports already."""
+
 
 class Installation:
     """A virtual environment without pip, whose directory is also the home and the working directory."""
@@ -131,6 +149,27 @@ class Installation:
         )
         assert "Traceback" not in done.stdout, done.stdout
         return done.returncode, done.stdout
+
+    @contextmanager
+    def forking_shell(self):
+        """Yield a function that runs ``callfs`` with a line of arguments, without starting an interpreter."""
+        (self.directory / "typed").write_text("a long password\n")
+        with subprocess.Popen(
+            [self.directory / "bin/python", "-c", FORKING_SHELL],
+            cwd=self.directory,
+            env={"HOME": str(self.directory), "PATH": str(self.directory / "bin")},
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+        ) as shell:
+
+            def callfs(line):
+                print(json.dumps(shlex.split(line)), file=shell.stdin, flush=True)
+                status, output = int(shell.stdout.readline()), (self.directory / "output").read_text()
+                assert "Traceback" not in output, output
+                return status, output
+
+            yield callfs
 
 
 @pytest.fixture(scope="module")
@@ -195,12 +234,11 @@ def test_every_command_for_a_login_works(light, node, receiver):
     expected = [leaf for name in cli._PORTABLE for leaf in leaves(commands[name], name)]
     assert [leaf for leaf in expected if not any(f"{line} ".startswith(f"{leaf} ") for _, line, _ in STEPS)] == []
     wrong = []
-    for expected_status, line, text in STEPS:
-        status, output = light.shell(
-            f"callfs {line.format(hook=receiver.heartbeat_url, now=datetime.now(UTC).isoformat())}"
-        )
-        if status != expected_status or text not in output or "server's libraries" in output:
-            wrong.append(f"{line}: {status}: {output}")
+    with light.forking_shell() as callfs:
+        for expected_status, line, text in STEPS:
+            status, output = callfs(line.format(hook=receiver.heartbeat_url, now=datetime.now(UTC).isoformat()))
+            if status != expected_status or text not in output or "server's libraries" in output:
+                wrong.append(f"{line}: {status}: {output}")
     assert not wrong, "\n".join(wrong)
 
 
@@ -215,9 +253,10 @@ def test_everything_else_says_what_is_missing(light, wheels):
         "status --test-notification",
     ]
     lines = [*cli.COMMANDS.keys() - cli._PORTABLE, *(f"{each} -c config.yaml" for each in local)]
-    for line in [*lines, "status --backup-failed", "status --daemon-failed", "cluster init --help", ""]:
-        status, output = light.shell(f"callfs {line}")
-        assert (status, f"pip install ./{wheels[0].name}" in output) == (2, True), output
+    with light.forking_shell() as callfs:
+        for line in [*lines, "status --backup-failed", "status --daemon-failed", "cluster init --help", ""]:
+            status, output = callfs(line)
+            assert (status, f"pip install ./{wheels[0].name}" in output) == (2, True), output
     assert "Work with files on any server" in output
 
 
