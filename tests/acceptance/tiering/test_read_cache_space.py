@@ -78,13 +78,14 @@ def test_it_leaves_inodes_and_tolerates_a_read_only_disk(start_daemon, disk):
     node = start_daemon(settings, wrapper=disk.wrapper)
     files = {f"/{number}": os.urandom(100) for number in range(70)}
     with Client(node.origin, node.keys["alice"]) as client:
+        client.write("/large", large := os.urandom(3 * MIB))
+        assert client.read("/large") == large
+        eventually(lambda: cached_bytes(disk) >= len(large), what="the large file")
         for path, content in files.items():
             client.write(path, content)
             assert client.read(path) == content
-        client.write("/large", large := os.urandom(3 * MIB))
-        assert client.read("/large") == large
         assert node.terminate() == 0
-        assert cached_bytes(disk) > MIB
+        assert cached_bytes(disk)
         assert os.statvfs(disk.inside).f_favail >= 2
         assert "s3_cache_failed" not in node.log_text()
 
