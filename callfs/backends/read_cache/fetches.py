@@ -193,3 +193,5 @@ class Fetches:
         self._open[fetch.name].remove(fetch)
         if not self._open[fetch.name]:
             del self._open[fetch.name]
+        if not self._open:
+            self._store.flush()

@@ -43,7 +43,9 @@ _SLOW_READ_SECONDS = 0.15
 _AVERAGED_READS = 8
 _STALLED_WRITE_SECONDS = 0.5
 """The age of a batch from which no download waits for room in the queue."""
-_WRITE_DELAY_SECONDS = 0.01
+_WRITE_DELAY_SECONDS = 0.05
+_BATCH_BYTES = 4 << 20
+"""Each batch costs a metadata query and several thread switches, so blocks wait for this much, or for the delay."""
 _REPORT_DELAY_SECONDS = 0.1
 _MIN_QUEUED_BYTES = 4096
 _MAX_REPORTED_FILES = 10_000
@@ -98,6 +100,7 @@ class BlockStore:
         self._sent_report = Report()  # the one that the main process is handling
         self._timer: IDelayedCall | None = None
         self._flush_began_seconds: float | None = None
+        self._is_urgent = False  # whether the next batch is due at once
         self._flushed = Signal()
         self._read_seconds = 0.0
         self._reads_resume_seconds = self._writes_resume_seconds = -math.inf
@@ -183,12 +186,20 @@ class BlockStore:
         self._metrics.s3_cache_miss()
         deadline = self._clock.seconds() + max_wait_seconds
         while self.is_filling and self._queued_bytes + BLOCK_BYTES > self._max_queued_bytes:
+            self.flush()
             if not await self._wait_for_flush(deadline):
                 return
         if self.is_filling and index not in self._queue.get(name, ()):
             self._queue.setdefault(name, {})[index] = block
             self._queued_bytes += _queued_bytes(block)
-            self._flush_after(0 if 2 * self._queued_bytes >= self._max_queued_bytes else _WRITE_DELAY_SECONDS)
+            self._is_urgent |= self._queued_bytes >= min(_BATCH_BYTES, self._max_queued_bytes // 2)
+            self._flush_after(0 if self._is_urgent else _WRITE_DELAY_SECONDS)
+
+    def flush(self) -> None:
+        """Write the queued blocks without waiting for more, so that other processes can read them."""
+        if self._queue:
+            self._is_urgent = True
+            self._flush_after(0)
 
     def discard(self, blob_ids: Iterable[str]) -> None:
         """Remove blobs from the cache, because the bucket may have sent damaged content."""
@@ -235,7 +246,7 @@ class BlockStore:
     @returns_deferred
     async def _flush(self) -> None:
         requesters.detach()
-        self._timer, self._flush_began_seconds = None, self._clock.seconds()
+        self._timer, self._flush_began_seconds, self._is_urgent = None, self._clock.seconds(), False
         batch: _Batch = defaultdict(list)
         for name, blocks in self._queue.items():
             for index, block in blocks.items():
@@ -253,7 +264,7 @@ class BlockStore:
             self._dequeue(batch)
             self._sent_report, self._flush_began_seconds = Report(), None
             if self._has_work:
-                self._flush_after(0 if self._queue or self._report.discarded else _REPORT_DELAY_SECONDS)
+                self._flush_after(0 if self._is_urgent or self._report.discarded else _WRITE_DELAY_SECONDS)
             self._flushed.fire()
 
     async def _write_batch(self, batch: _Batch, report: Report) -> bool:
