@@ -18,7 +18,7 @@ from callfs.runtime.downloads import Suspension
 FIRST_REQUEST_BLOCKS = 4
 """How far sequential reads get before all the rest is requested, as without the cache."""
 
-_SEEK_BLOCKS = (8, 16, SHORT_FETCH_BLOCKS, SHORT_FETCH_BLOCKS)
+_SEEK_BLOCKS = (4, 4, 8, 16, SHORT_FETCH_BLOCKS, SHORT_FETCH_BLOCKS)
 """
 The sizes of the first fetches after a seek. Players ask for all the rest and leave early, and an aborted request
 wastes all that is under way.
