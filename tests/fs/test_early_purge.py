@@ -43,7 +43,7 @@ ROW = 2048
 class Disk:
     """A disk of a given size that holds only the blobs of a backend."""
 
-    min_free_bytes = MIB
+    min_free_bytes, cached_bytes = MIB, 0
 
     def __init__(self, backend):
         self.backend = backend

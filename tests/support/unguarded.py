@@ -100,7 +100,12 @@ def authenticator(keys, now=lambda: 0, seconds=lambda: 0.0, **parts):
 
 
 blob_resource = partial(InternalBlobResource, is_fenced=lambda backend, blob_id: succeed(False))
-early_purge = partial(EarlyPurge, release_caches=lambda is_urgent: succeed(None), is_tiering=lambda: False)
+early_purge = partial(
+    EarlyPurge,
+    shrink_read_cache=lambda size: succeed(False),
+    release_caches=lambda is_urgent: succeed(None),
+    is_tiering=lambda: False,
+)
 export_metadata = partial(_export_metadata, observe=None, check_encryption=lambda encryption: None)
 heartbeat = partial(Heartbeat, has_data_directory=None, may_be_behind=lambda: False)
 policies = partial(Policies, max_keep=MAX_KEEP)
