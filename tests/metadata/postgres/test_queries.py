@@ -41,7 +41,7 @@ REQUESTS = {
     "links of a user": (queries.LINKS_OF, "'a', 1, '', 100"),
     "garbage of an instance": (queries.GARBAGE_OF_INSTANCE, "'localfs', 'a', 1, 100"),
     "garbage of all": (queries.GARBAGE_OF_ALL, "'s3', 1, 100"),
-    "named blobs": (queries.NAMED_BLOBS.replace("%(ids)s", "%s"), "ARRAY['a'], ARRAY['a']"),
+    "named blobs": (queries.NAMED_BLOBS % {"ids": "%s", "with_garbage": "%s"}, "ARRAY['a'], ARRAY['a'], true"),
     "condemned": (queries.CONDEMNED, "'a', 1, 100"),
     "all blobs": (queries.BLOBS, "'a', 100"),
     "blobs on a node": (queries.BLOBS_ON, "'a', 'b', 100"),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import re
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
@@ -73,7 +74,7 @@ def make_connection() -> Iterator[sqlite3.Connection]:
 
 def plan(connection: sqlite3.Connection, query: str) -> list[str]:
     """The steps of a query."""
-    parameters = 1 if "?1" in query else query.count("?")
+    parameters = max(map(int, re.findall(r"\?(\d+)", query)), default=query.count("?"))
     return [row[3] for row in connection.execute(f"EXPLAIN QUERY PLAN {query}", (1,) * parameters)]
 
 
