@@ -107,6 +107,8 @@ class CacheKeeper(PeriodicService):
             async with self._lock:
                 report.new = await self._allowed_files(report)
                 created = await self._call(self._apply, report)
+        except FileNotFoundError:
+            created = []  # the directory is being deleted, and the next report creates it again
         except OSError as error:
             self._warn_about(error)
         return msgspec.msgpack.encode(created)

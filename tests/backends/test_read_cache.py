@@ -386,6 +386,14 @@ class TestFaults:
         assert node.requests_for(blob_id) == warnings == []
         assert len(CONTENT) < node.directory.used_bytes < 1.01 * len(CONTENT)
 
+    def test_it_can_be_deleted_while_files_are_created(self, node, bucket, warnings, monkeypatch):
+        with monkeypatch.context() as patch:
+            patch.setattr(node.disk, "spare_bytes", lambda: shutil.rmtree(node.path) or MIB)
+            node.read(bucket.add(b"content"))
+        blob_id = bucket.add(CONTENT)
+        assert node.requests_for(blob_id)
+        assert node.requests_for(blob_id) == warnings == []
+
     def test_a_slow_disk_is_left_alone_for_a_while(self, node, bucket, warnings, monkeypatch):
         def slow_open(path):
             node.clock.rightNow += 0.5
