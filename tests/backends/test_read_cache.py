@@ -386,9 +386,11 @@ class TestFaults:
         assert node.requests_for(blob_id) == warnings == []
         assert len(CONTENT) < node.directory.used_bytes < 1.01 * len(CONTENT)
 
-    def test_it_can_be_deleted_while_files_are_created(self, node, bucket, warnings, monkeypatch):
+    @pytest.mark.parametrize("step", ["identify", "spare_bytes"])
+    def test_it_can_be_deleted_while_files_are_created(self, node, bucket, warnings, monkeypatch, step):
+        shutil.rmtree(node.path)
         with monkeypatch.context() as patch:
-            patch.setattr(node.disk, "spare_bytes", lambda: shutil.rmtree(node.path) or MIB)
+            patch.setattr(node.disk, step, lambda: shutil.rmtree(node.path) or MIB)
             node.read(bucket.add(b"content"))
         blob_id = bucket.add(CONTENT)
         assert node.requests_for(blob_id)

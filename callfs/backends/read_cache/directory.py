@@ -75,7 +75,8 @@ class CacheDirectory:
             self._build_index()
         finally:
             self.is_indexing = False
-        self._indexed = identity
+        if identity[-1] is not None:  # otherwise it is read-only, or has just been deleted again
+            self._indexed = identity
 
     def _claim(self) -> None:
         """Lock the directory, and create what it lacks unless it is read-only."""
