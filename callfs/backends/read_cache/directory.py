@@ -83,7 +83,7 @@ class CacheDirectory:
         path = self._files.directory
         if not path.exists():
             os.makedirs(os.path.realpath(path), 0o700)  # it may be the target of a symbolic link
-        if not path.is_dir():
+        if not stat.S_ISDIR(path.stat().st_mode):
             raise DirectoryRefused(f"{path} is not a directory")
         if foreign := sorted(set(os.listdir(path)) - _OWN_NAMES):
             raise DirectoryRefused(f"{path} has other content, such as {foreign[0]!r}")
