@@ -6,7 +6,7 @@ import os
 import random
 import shutil
 import zipfile
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 
 import pytest
@@ -37,8 +37,17 @@ def cached_files(node):
     return [each for each in (node.folder / "cache").glob("*/*/*") if each.is_file()]
 
 
+def cached_contents(node):
+    """Return the content of each file. The node may delete a damaged one after it is listed."""
+    contents = {}
+    for file in cached_files(node):
+        with suppress(FileNotFoundError):
+            contents[file] = file.read_bytes()
+    return contents
+
+
 def cached_bytes(node):
-    return b"".join(each.read_bytes() for each in cached_files(node))
+    return b"".join(cached_contents(node).values())
 
 
 def wait_until_cached(node, content):
@@ -129,8 +138,8 @@ def test_damage_in_the_cache_is_not_damage_of_the_file(daemon, bucket, alice, ho
         for path, content in files.items():
             assert alice.content(path) == content
             wait_until_cached(daemon, content)
-        for file in cached_files(daemon):
-            file.write_bytes(damage(data) if len(data := file.read_bytes()) > 50 else b"x" * 12)
+        for file, data in cached_contents(daemon).items():
+            file.write_bytes(damage(data) if len(data) > 50 else b"x" * 12)
         assert {path: alice.content(path) for path in files} == files
     eventually(lambda: "s3_cache_failed" in daemon.log_text(), what="the warning")
     events = [event.get("event") for event in daemon.events()]
