@@ -4,6 +4,10 @@ The *CRC digest*, which a part of a multipart upload can have in place of its SH
 It has the same length: a random nonce, a marker that no SHA-256 can be expected to contain, and the CRC-32 of the
 content. Backups and repairs take equal digests for equal content. CRCs collide easily, so the nonce makes each
 upload of a part unique. All copies of that part share it.
+
+A part gets one if it exceeds 256 KiB and its request declares no SHA-256 in a header, such as
+``x-amz-content-sha256``. A part that ``fsck`` recovers as a file keeps it if the available disks have no intact
+copy. A copy of that file has a SHA-256.
 """
 
 from __future__ import annotations

@@ -5,6 +5,10 @@ A snapshot holds the content of one backup's directory, and its tags repeat a pa
 ordered by their claims and then by their numbers, so that neither a wrong clock nor a new backup disk changes their
 order. Snapshots without these tags are ignored.
 
+The tag ``term`` is the sequence number at which the sender took over, or 0. Above 0, the tag ``node`` ends in
+``@<term>``, ``installation`` names the sender, and ``replaces`` lists its predecessors. A snapshot with ``term`` is
+numbered after the earlier ones of both its node and the cluster.
+
 A *stray* is a snapshot that a replaced installation sent after the takeover without knowing of it, as version 0.5.0
 does. The owner's rules do not count it.
 """
