@@ -257,6 +257,8 @@ def forget_command(url: str | None, instance: str, force: bool) -> None:
 
     If an upload during the drain has left a file on the node, start the node and drain it again.
 
+    'callfs erase' no longer reports the read cache of a forgotten node, so delete that cache first.
+
     Exit status: 0 if the node was forgotten, 1 if the request was rejected or failed, 2 on a usage or configuration
     error.
     """

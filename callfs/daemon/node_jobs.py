@@ -14,6 +14,7 @@ from callfs.jobs.clock import ClockWatch
 from callfs.jobs.departures import Departures
 from callfs.jobs.epoch_start import EpochStart
 from callfs.jobs.erase.operation import Eraser
+from callfs.jobs.erase.read_caches import CacheTracker
 from callfs.jobs.health.inspector import Inspector
 from callfs.jobs.maintenance.janitor import Janitor
 from callfs.jobs.maintenance_lease import MaintenanceLease
@@ -59,6 +60,7 @@ class Jobs:
     dispatcher: Dispatcher
     early_purge: EarlyPurge
     cache_keeper: CacheKeeper | None
+    cache_tracker: CacheTracker
     eraser: Eraser
     corruption_alarm: CorruptionAlarm
     archive_alarm: ArchiveAlarm

@@ -236,6 +236,9 @@ class NodeService(Service):
         await self._retry_until_available(self._identity_checks.check_advertised_url)
         await self._retry_until_available(self._node.clock_watch.check)
         await self._retry_until_available(lambda: check_root_user(config.auth, node.filesystem.users))
+        if node.cache_keeper is not None:
+            self._report_status("checking the read cache")
+        await self._retry_until_available(lambda: node.cache_tracker.open(lambda: self._is_stopping))
         await node.epoch_start.record()
         await self._retry_until_available(lambda: create_buckets(config, node.filesystem))
         await node.processes.start_workers(node, self._config)

@@ -68,6 +68,8 @@ class Shutdown:
         if node.read_cache is not None:
             await self._run_step("the read cache", node.read_cache.stored.close)
         await self._stop_jobs(node.jobs)
+        if node.read_cache is not None:
+            await self._run_step("the record of the read cache", node.cache_tracker.close)
         if node.departures is not None and node.jobs.running:  # the jobs have started, so the node has registered
             await self._run_step("the registration", node.departures.leave)
         for backend in (node.disk, node.bucket):

@@ -17,6 +17,7 @@ from callfs.jobs.redundancy.safe_stop import release_reservation
 from callfs.jobs.redundancy.scrub_schedule import forget_schedule
 from callfs.jobs.services import new_job
 from callfs.metadata.commands import ForgetInstance, WriteRecords
+from callfs.metadata.erase_orders import READ_CACHES
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import DropRecords, RecordKind, Stored, key_range
 from callfs.model import Instance
@@ -40,6 +41,8 @@ async def has_departed(metadata: IMetadataStore, instance_id: str) -> bool:
     """Return whether a node was recently unregistered without a command, and has not returned."""
     if any(node.id == instance_id for node in await metadata.instances()):
         return False
+    if await READ_CACHES.read(metadata, instance_id) is not None:  # callfs erase advises forgetting it
+        return True
     return any(record.name == instance_id for record in await _DEPARTED.read_page(metadata))
 
 

@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import ParamSpec, TypeVar
 
 import msgspec
+from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from callfs.backends.read_cache.interfaces import (
@@ -34,6 +35,9 @@ _RUNS_PER_PASS = 10
 """A cache with more blobs is checked in this many runs, which spreads the load on the metadata store."""
 _STARTUP_SECONDS = 2.0
 """How long the startup waits for the index. Cached blocks are served without it, but no new ones are kept."""
+_STARTUP_REMOVAL_SECONDS = 300.0
+"""How long it waits for the index if the cache may have erased content."""
+_INDEX_POLL_SECONDS = 0.1
 _WARNING_INTERVAL_SECONDS = 86400.0
 
 _log = Logger()
@@ -59,6 +63,7 @@ class CacheKeeper(PeriodicService):
         """The blobs that have been read since the last run."""
         self._run_count = 0
         self._warned_seconds = -math.inf
+        self._is_closed = False
 
     @property
     def bytes_on_data_disk(self) -> int:
@@ -83,6 +88,23 @@ class CacheKeeper(PeriodicService):
             raise StartupError(f"{error}; choose an empty directory for backend.s3_cache_path") from None
         except OSError as error:
             self._warn_about(error)
+
+    async def close(self) -> bool:
+        """
+        Create no further files, and return whether the cache is known to be empty.
+
+        A temporary cache is emptied, because no later run of this node could report that it is gone.
+        """
+        self._is_closed = True
+        if self.directory.is_indexing:
+            return False
+        try:
+            if self.directory.disk.is_temporary:
+                await self._remove(set(await self._blob_ids()))
+            return not await self._blob_ids()
+        except OSError as error:
+            self._warn_about(error)
+            return False
 
     async def _call(self, method: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Call a method of the directory, once its index is up to date."""
@@ -115,6 +137,8 @@ class CacheKeeper(PeriodicService):
 
     async def _allowed_files(self, report: Report) -> list[NewFile]:
         """Return the new files whose blobs still exist. A download can outlast the erasure of its file."""
+        if self._is_closed:
+            return []
         try:
             unwanted = await self._unwanted(self._context, sorted({blob_id_of(file.name) for file in report.new}))
         except CallFSError:
@@ -175,6 +199,23 @@ class CacheKeeper(PeriodicService):
         except OSError as error:
             self._warn_about(error)
             raise RetryPostponed from None
+
+    async def remove_deleted_at_startup(self, should_stop: Callable[[], bool]) -> None:
+        """
+        Wait for the index, and then do :meth:`remove_deleted`.
+
+        A disk that fails only causes a warning. No request can reach what stays, because no file references it.
+        """
+        clock = self._context.clock
+        deadline = clock.seconds() + _STARTUP_REMOVAL_SECONDS
+        while self.directory.is_indexing and not should_stop():
+            if clock.seconds() >= deadline:
+                self._warn("its index is not ready, so erased content stays for now")
+                return
+            await deferLater(clock, _INDEX_POLL_SECONDS)
+        if not should_stop():
+            with suppress(RetryPostponed):
+                await self.remove_deleted()
 
     async def remove_plaintext(self) -> None:
         """Remove the plaintext blobs if encryption is enabled. After a failure, the next run tries again."""

@@ -43,6 +43,22 @@ ERASE_SERIAL = SingleRecord(RecordKind("job", int), "erase-serial", 0)
 """The latest serial. It is at least a timestamp, so that it also grows across an export, which omits it."""
 
 
+class ReadCacheRecord(msgspec.Struct, frozen=True):
+    """
+    The evidence that a diskless node's read cache may have content. The node gets orders even while unregistered.
+
+    :param seen_at: when the node last renewed the record.
+    :param is_temporary: whether the cache is deleted with the node's pod.
+    """
+
+    seen_at: int
+    is_temporary: bool
+
+
+READ_CACHES = RecordKind("job/read-cache", ReadCacheRecord)
+"""The records, named by the ID of their node."""
+
+
 def node_prefix(instance_id: str) -> str:
     """Return the prefix of the names of a node's orders."""
     return instance_id.encode().hex() + "/"

@@ -4,6 +4,7 @@ import os
 import random
 import shutil
 from contextlib import closing
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -30,6 +31,8 @@ from callfs.backends.read_cache.files import BlockFiles
 from callfs.backends.read_cache.store import READ_PAUSE_SECONDS, WRITE_PAUSE_SECONDS, BlockStore
 from callfs.backends.read_cache.threads import CacheThreads
 from callfs.backends.sidecars import BlobHasher
+from callfs.config.schema import Config
+from callfs.daemon.layers import read_cache as cache_layer
 from callfs.errors import PeerUnavailable, StartupError
 from callfs.ids import new_blob_id, with_key_number
 from callfs.jobs import read_cache
@@ -37,6 +40,7 @@ from callfs.jobs.read_cache import INTERVAL_SECONDS, CacheKeeper
 from callfs.metadata.storage.encryption import Encryption
 from callfs.model import ByteRange
 from callfs.runtime.downloads import Suspension
+from callfs.runtime.mounts import mount_of
 from callfs.runtime.periodic_job import RetryPostponed
 from callfs.telemetry.metrics import Metrics
 
@@ -114,6 +118,7 @@ class Disk:
     """A disk of which the cache can have ``room`` bytes."""
 
     is_shared = has_blobs = True
+    is_temporary = False
 
     def __init__(self, path):
         self.path, self.room = path, 1 << 40
@@ -578,6 +583,35 @@ class TestRemoval:
             node.result(node.keeper.remove_deleted())
         node.result(node.keeper.remove_deleted())
         assert node.files() == []
+
+    @pytest.mark.parametrize(("indexing_seconds", "remaining"), [(60, 0), (3600, 1)])
+    def test_the_startup_waits_for_the_index_but_not_forever(
+        self, node, bucket, warnings, indexing_seconds, remaining
+    ):
+        node.read(blob_id := bucket.add(b"content"))
+        node.deleted.add(blob_id)
+        node.directory.is_indexing = True
+        node.clock.callLater(indexing_seconds, setattr, node.directory, "is_indexing", False)
+        node.result(node.keeper.remove_deleted_at_startup(lambda: False))
+        assert len(node.files()) == len(warnings) == remaining
+
+    @pytest.mark.parametrize("is_temporary", [False, True])
+    def test_only_a_temporary_cache_is_emptied_when_its_node_stops(self, node, bucket, is_temporary):
+        node.disk.is_temporary = is_temporary
+        node.read(bucket.add(b"content"))
+        assert node.result(node.keeper.close()) == is_temporary
+        node.read(bucket.add(b"late"))
+        assert len(node.files()) == (0 if is_temporary else 1)
+
+    @pytest.mark.parametrize(
+        ("root", "is_temporary"),
+        [("/var/lib/kubelet/pods/5f1c/volumes/kubernetes.io~empty-dir/callfs-cache", True), ("/", False)],
+    )
+    def test_the_volume_of_a_pod_is_temporary(self, tmp_path, monkeypatch, root, is_temporary):
+        (table := tmp_path / "mountinfo").write_text(f"9 1 8:1 {root} {tmp_path} rw - ext4 /dev/sda1 rw\n")
+        monkeypatch.setattr(cache_layer, "mount_of", partial(mount_of, mountinfo=table))
+        (disk := cache_layer._CacheDisk(tmp_path, Config(), None)).identify()
+        assert disk.is_temporary == is_temporary
 
     def test_with_encryption_no_plaintext_stays_or_enters(self, node, bucket):
         plain, encrypted = bucket.add(b"plain"), bucket.add(b"encrypted", key_number=1)

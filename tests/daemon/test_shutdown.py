@@ -85,6 +85,7 @@ class TestTakingDown(SynchronousTestCase):
             ),
             bucket=SimpleNamespace(blobs=place("s3"), bucket=SimpleNamespace(abort=self.step("s3 cut"))),
             read_cache=SimpleNamespace(stored=SimpleNamespace(close=self.step("read cache"))),
+            cache_tracker=SimpleNamespace(close=self.step("cache record")),
             peer_clients=SimpleNamespace(peers=SimpleNamespace(close=self.step("peers"))),
             locks=SimpleNamespace(service=SimpleNamespace(close=self.step("locks"))),
             store=SimpleNamespace(close=self.step("store")),
@@ -104,7 +105,18 @@ class TestTakingDown(SynchronousTestCase):
         listeners = ("processes", "site", "webhooks", "feed", "transfers", "metrics site")
         before = (*listeners, "thumbnails", "copies", "settled", "unfinished uploads", "read cache")
         care = ("presence", "scrubber", "reconciler", "janitor")
-        assert tuple(self.done) == (*before, *care, "localfs", "s3", "peers", "locks", "store", "unlock", "pools")
+        assert tuple(self.done) == (
+            *before,
+            *care,
+            "cache record",
+            "localfs",
+            "s3",
+            "peers",
+            "locks",
+            "store",
+            "unlock",
+            "pools",
+        )
         assert self.clock.getDelayedCalls() == []
 
     def test_everything_hangs(self) -> None:

@@ -1,7 +1,7 @@
 """Erasing a path: the orders for the nodes, the pending work, and the cost."""
 
 from dataclasses import replace
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 from twisted.internet.defer import fail, succeed
 from twisted.internet.task import deferLater
@@ -13,6 +13,8 @@ from callfs.fs.uploads.plan import PARTIAL, Part, UploadPlan
 from callfs.jobs.backup_lease import renew_lease
 from callfs.jobs.erase.operation import RESPONSE_SECONDS, Eraser, Obstacle
 from callfs.jobs.erase.orders import INTERVAL_SECONDS, EraseOrders, issue_orders
+from callfs.jobs.erase.read_caches import EXPIRY_SECONDS, TEMPORARY_EXPIRY_SECONDS, CacheTracker
+from callfs.jobs.redundancy.drain import forget_instance
 from callfs.metadata.commands import ForgetInstance, RegisterInstance, Remove, WriteRecords
 from callfs.metadata.erase_orders import ERASE_ORDERS
 from callfs.metadata.features import Feature
@@ -105,6 +107,55 @@ class TestErase(EngineCase):
         await self.store.apply(ForgetInstance(at=self.now(), instance_id="absent"))
         await self.advance(INTERVAL_SECONDS)
         assert await ERASE_ORDERS.read_page(self.store) == []
+
+    async def start_with_cache(self, name, is_temporary=False, is_empty=False):
+        """Run the startup of a diskless node that then vanishes from the registrations, as after a crash."""
+        keeper = Mock(remove_deleted_at_startup=AsyncMock(), close=AsyncMock(return_value=is_empty))
+        keeper.directory.disk.is_temporary = is_temporary
+        await (tracker := CacheTracker(self.context_for(name), keeper, can_depart=True)).open(lambda: False)
+        return tracker, keeper.remove_deleted_at_startup.called
+
+    def context_for(self, name):
+        return replace(self.context, settings=replace(self.context.settings, instance_id=name))
+
+    async def pending_nodes(self):
+        return [each.node for each in (await self.erase()).pending]
+
+    async def test_the_cache_of_a_crashed_node_is_pending_until_the_node_counts_as_removed(self):
+        await self.start_with_cache("machine")
+        await self.start_with_cache("pod", is_temporary=True)
+        assert await self.pending_nodes() == ["machine", "pod"]
+        for seconds, nodes in ((TEMPORARY_EXPIRY_SECONDS, ["machine"]), (EXPIRY_SECONDS, [])):
+            await self.advance(seconds)
+            assert await self.pending_nodes() == nodes
+        await self.advance(INTERVAL_SECONDS)
+        assert await ERASE_ORDERS.read_page(self.store) == []
+
+    async def test_a_node_that_leaves_no_cached_content_is_not_pending(self):
+        for name, is_empty in (("empty", True), ("full", False)):
+            tracker, _ = await self.start_with_cache(name, is_empty=is_empty)
+            await tracker.close()
+        await self.start_with_cache("turned off")
+        await CacheTracker(self.context_for("turned off"), None, can_depart=True).open(lambda: False)
+        assert await self.pending_nodes() == ["full"]
+
+    async def test_a_node_that_stops_late_leaves_the_record_of_its_successor(self):
+        tracker, _ = await self.start_with_cache("pod", is_empty=True)
+        await self.advance(1)
+        await self.start_with_cache("pod")
+        await tracker.close()
+        assert await self.pending_nodes() == ["pod"]
+
+    async def test_a_node_checks_its_cache_at_startup_only_if_it_may_have_missed_an_erasure(self):
+        async def checks_cache():
+            return (await self.start_with_cache("node"))[1]
+
+        assert [await checks_cache(), await checks_cache()] == [True, False]
+        await forget_instance(self.context, "node")
+        assert await self.pending_nodes() == []
+        assert [await checks_cache(), await checks_cache()] == [True, False]
+        await self.erase()
+        assert await checks_cache()
 
     async def test_one_pass_over_the_thumbnails_serves_all_waiting_orders(self):
         await self.erase()

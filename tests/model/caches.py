@@ -39,7 +39,7 @@ class CacheDisk:
     :ivar swapped: the names of the files to which a fault has given other content, and thus another size.
     """
 
-    is_shared = has_blobs = False
+    is_shared = has_blobs = is_temporary = False
 
     def __init__(self, path, random):
         self.path, self.swapped = path, set()

@@ -84,10 +84,12 @@ class CacheDisk(Protocol):
 
     :ivar is_shared: whether the node stores anything else on it.
     :ivar has_blobs: whether that includes its blobs.
+    :ivar is_temporary: whether it is deleted with the node's pod.
     """
 
     is_shared: bool
     has_blobs: bool
+    is_temporary: bool
 
     def identify(self) -> None:
         """Update the attributes. The directory exists."""

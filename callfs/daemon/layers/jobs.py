@@ -34,6 +34,7 @@ from callfs.jobs.departures import Departures
 from callfs.jobs.epoch_start import EpochStart
 from callfs.jobs.erase.operation import Eraser
 from callfs.jobs.erase.orders import EraseOrders
+from callfs.jobs.erase.read_caches import CacheTracker
 from callfs.jobs.feed_trimming import MAX_BYTES, MAX_ENTRIES, MAX_REDIS_BYTES, MAX_REDIS_ENTRIES, FeedTrimmer
 from callfs.jobs.health.bucket_hold import BucketHolds, HoldPublisher
 from callfs.jobs.health.inspector import Inspector, StatusWatch
@@ -136,6 +137,9 @@ def build_jobs(
 
     if (cache_keeper := build_cache_keeper(config, runtime, storage, disk)) is not None:
         jobs.add("the read cache", cache_keeper)
+    cache_tracker = CacheTracker(storage, cache_keeper, can_depart=departures is not None and storage.is_diskless)
+    if cache_tracker.needs_record:
+        jobs.add("the record of the read cache", cache_tracker)
     trimmer, dispatcher = _add_feed_jobs(jobs, config, storage, files)
     early_purge = _add_cleanup_jobs(jobs, config, runtime, adapters, storage, files, trimmer, cache_keeper)
     eraser = _add_erase_jobs(jobs, config, adapters, storage, files, bucket_holds, cache_keeper)
@@ -159,6 +163,7 @@ def build_jobs(
         dispatcher=dispatcher,
         early_purge=early_purge,
         cache_keeper=cache_keeper,
+        cache_tracker=cache_tracker,
         eraser=eraser,
         corruption_alarm=CorruptionAlarm(storage),
         archive_alarm=ArchiveAlarm(storage),

@@ -38,6 +38,8 @@ _MARGIN_DIVISOR = 20
 """The margin is at most a twentieth of its disk. So is all that stays free on a disk without the node's data."""
 _MIN_FILE_BYTES, _MAX_FILE_BYTES = 4096, 2 * MIB
 """Bounds on the space of a file, by which inodes are expressed as space."""
+_EMPTY_DIR = "kubernetes.io~empty-dir"
+"""The directory in which the kubelet keeps a pod's emptyDir volumes, such as the Helm chart's cache."""
 
 
 def build_read_cache(
@@ -93,13 +95,15 @@ class _CacheDisk:
     """See :class:`callfs.backends.read_cache.interfaces.CacheDisk`."""
 
     def __init__(self, path: Path, config: Config, disk: LocalDisk | None) -> None:
-        self.has_blobs = self.is_shared = False
+        self.has_blobs = self.is_shared = self.is_temporary = False
         self._path = path
         self._config = config
         self._space = None if disk is None else disk.raw_backend.space
 
     def identify(self) -> None:
-        """Find out what else is on the disk."""
+        """Find out what else is on the disk, and how long it lasts."""
+        mount = mount_of(str(self._path))
+        self.is_temporary = mount is not None and _EMPTY_DIR in mount.root.parts
         root, metadata = self._config.backend.localfs_root_path, self._config.metadata_path
         others = [root or Path(scratch_directory()), *([] if metadata is None else [metadata])]
         self.has_blobs = root is not None and _is_same_file_system(self._path, root)

@@ -193,7 +193,8 @@ class Eraser(Service):
         await issue_orders(context, path, user, with_thumbnails=True)
         destroyed_at = context.now()
         nodes = await self._await_nodes(run, destroyed_at)
-        pending = [Pending(Obstacle.NODE, f"node {each} has not erased its part yet", node=each) for each in nodes]
+        registered = {context.settings.instance_id, *(node.id for node in await context.metadata.instances())}
+        pending = [_pending_node(each, each in registered) for each in nodes]
         if not found.is_empty or await context.metadata.get(path) is not None:
             pending.append(Pending(Obstacle.FILES, f"files are still being written to {path}; stop their writer"))
         run.outcome.pending = [*pending, *await self._pending_blobs(destroyed_at)]
@@ -272,6 +273,16 @@ class Eraser(Service):
         if (until := context.garbage_not_before(destroyed_at)) > destroyed_at:
             pending.append(Pending(Obstacle.DELAY, "blobs can stay for backend.garbage_delay", until=until))
         return pending
+
+
+def _pending_node(node: str, is_registered: bool) -> Pending:
+    if is_registered:
+        return Pending(Obstacle.NODE, f"node {node} has not erased its part yet", node=node)
+    text = (
+        f"node {node} has stopped, and its read cache may still have the content; start it, or delete its "
+        f"backend.s3_cache_path and run 'callfs node forget {node}' on another node"
+    )
+    return Pending(Obstacle.NODE, text, node=node)
 
 
 def _interrupted() -> ServiceUnavailable:

@@ -10,6 +10,7 @@ from callfs.errors import CallFSError, Conflict, ServiceUnavailable
 from callfs.fs.thumbnails.generator import FindFile
 from callfs.fs.uploads.erased import covered_by
 from callfs.fs.uploads.unfinished import UnfinishedUploads
+from callfs.jobs.erase.read_caches import nodes_with_caches
 from callfs.jobs.services import new_job
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.erase_orders import ERASE_ORDERS, ERASE_SERIAL, EraseOrder, node_prefix, tag_of
@@ -26,7 +27,7 @@ _LOCK = "erase orders"
 
 
 async def issue_orders(context: StorageContext, path: str, user: str | None, with_thumbnails: bool) -> None:
-    """Give all registered nodes an order for a path. It replaces an earlier one with the same arguments."""
+    """Give all nodes an order for a path. It replaces an earlier one with the same arguments."""
     metadata, now = context.metadata, context.now()
     serial = await ERASE_SERIAL.change(metadata, now, lambda latest: max(latest + 1, now))
     order = EraseOrder(serial, tag_of(path), user, with_thumbnails)
@@ -37,7 +38,7 @@ async def issue_orders(context: StorageContext, path: str, user: str | None, wit
 
 
 async def nodes_with_orders(context: StorageContext, serial: int, tag: bytes) -> list[str]:
-    """Return the registered nodes that have an order up to some serial, or its replacement for a tag."""
+    """Return the nodes that have an order up to some serial, or its replacement for a tag."""
 
     async def has_order(node: str) -> bool:
         async for order in ERASE_ORDERS.read_all(context.metadata, node_prefix(node)):
@@ -49,7 +50,9 @@ async def nodes_with_orders(context: StorageContext, serial: int, tag: bytes) ->
 
 
 async def _node_ids(context: StorageContext) -> list[str]:
-    return sorted({context.settings.instance_id, *(node.id for node in await context.metadata.instances())})
+    """Return the nodes that get orders: the registered ones, and those that have left a read cache behind."""
+    registered = {node.id for node in await context.metadata.instances()}
+    return sorted({context.settings.instance_id, *registered, *await nodes_with_caches(context)})
 
 
 class EraseOrders(PeriodicService):

@@ -17,6 +17,7 @@ from twisted.logger import Logger
 
 from callfs.errors import BadRequest, Conflict, PeerUnavailable
 from callfs.fs.context import FileContext
+from callfs.jobs.erase.read_caches import forget_cache
 from callfs.jobs.file_batch import FileBatch, Item
 from callfs.metadata.commands import ForgetInstance, MarkDraining
 from callfs.metadata.storage.layout import BUCKET
@@ -132,6 +133,7 @@ async def forget_instance(context: FileContext, instance_id: str, force: bool = 
     if not force:
         await _check_stopped(context, instance_id)
     purged = await context.metadata.apply(ForgetInstance(at=context.now(), instance_id=instance_id))
+    await forget_cache(context, instance_id)
     return purged.count
 
 

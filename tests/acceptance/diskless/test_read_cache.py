@@ -254,6 +254,31 @@ def test_a_gallery_on_two_nodes_is_fetched_once_and_erased_on_both(tmp_path, own
             assert (len(cached_files(first)), cached_files(second)) == (1, [])
             assert other[-32:] in cached_bytes(first)
 
+            check_erasure_while_stopped(first, second)
+
+
+def check_erasure_while_stopped(running, stopped):
+    def erase_while_stopped(path):
+        with closing(stopped.client()) as client:
+            client.stored(path, content := os.urandom(SIZES[0]))
+            assert client.content(path) == content
+        wait_until_cached(stopped, content)
+        assert stopped.terminate() == 0
+        assert content[-32:] in cached_bytes(stopped)
+        return pending_nodes(path)
+
+    def pending_nodes(path):
+        with Client(running.origin, running.keys["carol"]) as client:
+            return [each.description for each in client.erase(path).pending if each.kind == "node"]
+
+    assert erase_while_stopped("/returns")
+    stopped.start()
+    assert (cached_files(stopped), pending_nodes("/returns")) == ([], [])
+
+    [advice] = erase_while_stopped("/leaves")
+    run(running, advice.split("'")[1])
+    assert pending_nodes("/leaves") == []
+
 
 def test_a_directory_with_other_content_is_refused(start_daemon, own_bucket):
     node = start_daemon(with_cache(own_bucket.settings()), start=False)
