@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import hashlib
 import os
+from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import msgspec
+from twisted.logger import capturedLogs
 
 from callfs.backends.interfaces import IBlobReader
 from callfs.backends.sidecars import CHUNK_BYTES
@@ -242,6 +246,20 @@ class TestWithoutSidecar(CopiesCase):
         context = self.context_for(strict_integrity=True)
         copied = await copy_blob(context, "/f", self.blob, self.on(NODE))
         assert copied.blob.sha256 == self.blob.sha256
+
+    async def test_cached_ranges_that_add_up_to_a_bad_file_do_not_mark_the_bucket(self):
+        """The second backend stands for the cache here."""
+        _, cached = await self.store_old(count=2)
+        flip(cached, 0)
+        cache = SimpleNamespace(blobs=self.places[1], stored=Mock())
+        context = replace(self.context_for(), read_cache=cache).through_cache
+        reader = await open_blob(context, "/f", self.copies[1], ())
+        self.addCleanup(reader.close)
+        await reader.read(0, CHUNK_BYTES)
+        with capturedLogs() as events:
+            error = await self.refused(PeerUnavailable, reader.read(CHUNK_BYTES, len(DATA)))
+        assert (type(error), events) == (PeerUnavailable, [])
+        cache.stored.discard.assert_called_once_with([self.copies[1].id])
 
     async def test_marked_copy_serves_no_range(self) -> None:
         """Otherwise a client could resume an aborted download and complete the damaged file."""

@@ -32,7 +32,7 @@ from callfs.errors import CallFSError, ContentLost, PeerUnavailable
 from callfs.model import BlobRef, ByteRange, LocalPlacement, S3Placement
 from callfs.runtime.deferreds import Signal, is_settled, returns_deferred
 from callfs.runtime.downloads import Suspension
-from callfs.storage.content.one_copy import open_copy, report_corrupt
+from callfs.storage.content.one_copy import discard_cached, open_copy, report_corrupt
 from callfs.storage.content.verified import CopyReader, store_sidecar
 from callfs.storage.context import StorageContext
 from callfs.storage.erasure.reader import HEDGE_DELAY_SECONDS, S3_HEDGE_DELAY_SECONDS
@@ -136,10 +136,12 @@ class _InFlightHash:
     The hash of a download that includes unverified data.
 
     :param sources: the copies that supplied unverified data, by ID.
+    :param cached: the one among them whose data may have come from the read cache.
     """
 
     hasher: BlobHasher
     sources: dict[str, BlobRef]
+    cached: BlobRef | None = None
 
 
 @implementer(ILazyReader, ISocketReader, ISuspendableReader, IVerifyingReader)
@@ -150,7 +152,8 @@ class FailoverReader:
     Failover also covers zero-copy I/O: the caller fetches whatever that did not deliver with :meth:`read`.
 
     If a copy has no checksums, a full download is hashed in flight, and its last read fails on a mismatch. Callers
-    announce a full download with :meth:`prepare`.
+    announce a full download with :meth:`prepare`. It bypasses the read cache, where an unverified range may have
+    left a bad response.
 
     :param copies: the copies that this node can reach, in order of preference.
     :param marked: the IDs of the copies that are marked as damaged.
@@ -318,9 +321,14 @@ class FailoverReader:
         if in_flight.hasher.digest() == self._blob.sha256:
             self._hash = None
             for copy in in_flight.sources.values():
+                if copy is not in_flight.cached:
+                    discard_cached(context, copy)  # the hash has not covered what the cache holds
                 storing = store_sidecar(context.own_backend(copy.placement), copy, in_flight.hasher.sidecar())
                 context.background.run(storing)
             return
+        if in_flight.cached is not None:  # only a new response can show that the object is damaged
+            discard_cached(context, in_flight.cached)
+            raise self._unavailable_error()
         copy, *others = in_flight.sources.values()
         if others:  # only the scrubber can tell which of them is damaged
             log_corrupt(context.metrics, self._path, self._blob)
@@ -349,11 +357,15 @@ class FailoverReader:
         if not self._current.is_verified:
             self._hash = self._hash or _InFlightHash(BlobHasher(hasher_for(self._blob.sha256)), {})
             self._hash.sources[copy.id] = copy
+            if self._current.uses_read_cache:
+                self._hash.cached = copy
         return data
 
     @returns_deferred
     async def _read_copy(self, copy: BlobRef, offset: int, end: int) -> bytes:
         reader = self._readers.get(copy.id) or await self._reader_of(copy)
+        if not reader.is_verified and self._is_full_download and reader.uses_read_cache:
+            reader = await self._reader_of(copy, self._context.without_cache)
         if not reader.is_verified and not self._is_full_download:
             if copy.id in self._marked:  # the damage could be anywhere
                 raise BlobDamaged
@@ -365,13 +377,14 @@ class FailoverReader:
         return await reader.read(offset, end - offset)
 
     @returns_deferred
-    async def _reader_of(self, copy: BlobRef) -> CopyReader:
-        """Open a copy. One that is missing or damaged as a whole is tried only once."""
+    async def _reader_of(self, copy: BlobRef, context: StorageContext | None = None) -> CopyReader:
+        """Open a copy, in place of its earlier reader. One that is missing or damaged as a whole is tried once."""
+        context = context or self._context
         if copy.id in self._unusable:
             raise self._unusable[copy.id]
         try:
             reader = await open_copy(
-                self._context, self._path, copy, self._context.settings.file_op_timeout_seconds, self._span
+                context, self._path, copy, context.settings.file_op_timeout_seconds, self._span
             )
         except (BlobDamaged, BlobMissing) as error:
             self._unusable[copy.id] = error
@@ -384,6 +397,8 @@ class FailoverReader:
             reader.checksums = next((each.checksums for each in self._readers.values() if each.checksums), None)
         if self._span is not None:
             reader.announce(self._span)
+        if copy.id in self._readers:
+            self._readers[copy.id].close()
         self._readers[copy.id] = reader
         return reader
 

@@ -93,9 +93,8 @@ async def _open(
 
     # The cache holds what the bucket once sent. Only a new response can show that the object is damaged.
     def refetch(span: ByteRange | None) -> Awaitable[IBlobReader]:
-        assert context.read_cache is not None
         assert context.without_cache is not None
-        context.read_cache.stored.discard([copy.id])
+        discard_cached(context, copy)
         return _open_stored(context.without_cache, path, copy, None, span, crc)
 
     try:
@@ -109,6 +108,13 @@ async def _open(
 
 def _is_cached(context: StorageContext, copy: BlobRef) -> bool:
     return context.without_cache is not None and isinstance(copy.placement, S3Placement)
+
+
+def discard_cached(context: StorageContext, copy: BlobRef) -> None:
+    """Remove a copy from the read cache, if it was read through that."""
+    if _is_cached(context, copy):
+        assert context.read_cache is not None
+        context.read_cache.stored.discard([copy.id])
 
 
 def _damage_reporter(context: StorageContext, path: str, copy: BlobRef) -> Callable[[], None]:

@@ -91,6 +91,11 @@ class CopyReader:
         """Whether damaged data raises an error instead of being returned."""
         return self._is_trusted or self.checksums is not None
 
+    @property
+    def uses_read_cache(self) -> bool:
+        """Whether the data may come from the read cache, so that it proves nothing about the stored copy."""
+        return self.reopen is not None
+
     @returns_deferred
     async def read(self, offset: int, length: int) -> bytes:
         """See :meth:`IBlobReader.read`. Raises :class:`BlobDamaged` if a chunk in the range is damaged."""

@@ -176,6 +176,25 @@ def test_a_bad_response_that_was_cached_is_fetched_again(daemon, bucket, alice, 
     assert "critical" not in {event["level"] for event in daemon.events()}
 
 
+def without_sidecar(client, bucket, path):
+    """Store a file as early versions did. Return its key, its content, and that content with damage."""
+    client.stored(path, content := os.urandom(SIZES[1]))
+    key = bucket.blobs()[-1]
+    bucket.replace(key.replace("/blobs/", "/sums/"), None)
+    return key, content, content[:300_000] + os.urandom(32) + content[300_032:]
+
+
+def test_a_bad_range_of_a_blob_without_a_sidecar_is_not_damage(daemon, bucket, alice, home):
+    key, content, damaged = without_sidecar(alice, bucket, path := f"{home}/file")
+    bucket.replace(key, damaged)
+    bad = alice.get(path, headers={"Range": "bytes=300000-300031"}).body
+    bucket.replace(key, content)
+    eventually(lambda: bad in cached_bytes(daemon), what="the bad block")
+    assert alice.content(path) == content
+    eventually(lambda: bad not in cached_bytes(daemon), what="the removal of the bad block")
+    assert "critical" not in {event["level"] for event in daemon.events()}
+
+
 def test_it_is_neither_a_copy_nor_a_source_of_damage(start_daemon, own_bucket):
     node = start_daemon(with_cache(own_bucket.settings()))
     with closing(node.client()) as client:
@@ -187,6 +206,13 @@ def test_it_is_neither_a_copy_nor_a_source_of_damage(start_daemon, own_bucket):
         run(node, "redundancy scrub")
         eventually(lambda: client.get(path).body == content, within_seconds=60, what="the cleared mark")
         wait_until_cached(node, content)
+
+        key, _, damaged = without_sidecar(client, own_bucket, "/old")
+        own_bucket.replace(key, damaged)
+        with pytest.raises(ConnectionError):
+            client.content("/old")
+    with closing(node.client()) as client:
+        eventually(lambda: client.get("/old", headers={"Range": "bytes=0-9"}).status == 503, what="the mark")
 
         path = client.stored("/lost", content := os.urandom(SIZES[0]))
         assert client.content(path) == content
