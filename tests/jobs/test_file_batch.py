@@ -5,6 +5,7 @@ from types import SimpleNamespace
 from twisted.logger import capturedLogs
 
 from callfs.backends.interfaces import BlobArchived
+from callfs.fs.write.spec import Coding
 from callfs.jobs import file_batch
 from callfs.jobs.bucket import recall
 from callfs.jobs.bucket.archived import ARCHIVED, ArchiveAlarm, update_archive_alarm
@@ -13,9 +14,10 @@ from callfs.jobs.encryption import rewrite
 from callfs.jobs.redundancy import drain
 from callfs.jobs.redundancy.drain import drain_batch
 from callfs.jobs.stored_alarms import read_alarm
+from callfs.metadata.storage.stored import S3, stored_of
 from tests.contract.backends import content
 from tests.jobs.encryption.test_rewrite import EncryptedCase
-from tests.support.engine import NODE
+from tests.support.engine import ALICE, NODE, upload
 
 PATHS = ("/d/a", "/d/b", "/d/c")
 
@@ -62,6 +64,19 @@ class BatchTests(EncryptedCase):
         await self.set_policy(survive=0)
         await self.put(backend="s3")
         assert (await self.check_one_failure(recall, "recall_failed", self.recall)).files == 1
+
+    async def test_a_pin_below_the_policy_does_not_fail_a_recall(self):
+        await self.set_policy(survive=2)
+        replicating = self.make_filesystem(
+            **self.parts_of(NODE) | {"settings": self.settings(NODE, replica_backend=S3)}
+        )
+        await self.put(coding=Coding(data_shards=2, parity_shards=1))
+        for path in PATHS:  # an overwrite keeps the pin, and adds the replica to the goal
+            await replicating.session(ALICE).write(path, *upload(content(5000)))
+        assert stored_of(await self.store.get(PATHS[0])).goal.replica == S3
+        progress = await self.recall()
+        assert (progress.files, progress.failed) == (len(PATHS), [])
+        assert stored_of(await self.store.get(PATHS[0])).goal.replica is None
 
     async def test_a_rewrite(self):
         await self.put()

@@ -34,7 +34,7 @@ from callfs.jobs.file_batch import FileBatch, Item, SpaceBudget, space_for
 from callfs.metadata.features import Feature, require
 from callfs.metadata.storage.layout import BUCKET, Layout
 from callfs.metadata.storage.policy import StoragePolicy, own_policy, policy_of
-from callfs.metadata.storage.stored import S3, Goal, stored_of
+from callfs.metadata.storage.stored import COPIES, S3, Goal, stored_of
 from callfs.metadata.storage.walks import TIERING
 from callfs.model import INLINE, Inode, S3Placement
 from callfs.storage.cluster_state import read_cluster, read_policy
@@ -252,17 +252,26 @@ class _Recall:
         cluster, layout = self._cluster, layout_of(file)
         accepting = {node.id for node in cluster.nodes.values() if not node.is_draining}
         receivers = sorted(accepting.intersection(self._budget.spare).difference(failed))
+        required = _required_tolerance(layout, goal, cluster)
         while True:
             planner = Planner(cluster=cluster, receivers=receivers, leaving=(BUCKET,), slot=slot_of(file.id))
             wanted = planner.plan(layout, goal) or layout
-            tolerance = wanted.tolerance(cluster.topology.zone_of)
-            if BUCKET in wanted.intact or tolerance < cluster.topology.target(goal.survive or 0):
+            if BUCKET in wanted.intact or wanted.tolerance(cluster.topology.zone_of) < required:
                 return None
             space = space_for(_piece_bytes(file, wanted))
             needed = {node: count * space for node, count in _new_pieces(file, wanted).items()}
             if not (full := self._budget.take(needed)):
                 return wanted
             receivers = [node for node in receivers if node not in full]
+
+
+def _required_tolerance(layout: Layout, goal: Goal, cluster: Cluster) -> int:
+    """Return the number of zones whose loss a file must survive after its recall."""
+    target = cluster.topology.target(goal.survive or 0)
+    if goal.is_pinned and goal.form == layout.form != COPIES:
+        # Shards that a client chose can rule out the target whatever the disks, as 2+1 does under "survive: 2".
+        return min(target, max(0, layout.tolerance(cluster.topology.zone_of)))
+    return target
 
 
 def _new_pieces(file: Inode, wanted: Layout) -> Counter[str]:
