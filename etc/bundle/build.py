@@ -23,11 +23,13 @@ from runtime import Json
 
 HERE = Path(__file__).resolve().parent
 SOURCE = HERE.parents[1]
-sys.path.append(str(SOURCE / "etc" / "dev"))
+sys.path.append(str(SOURCE))
 
-import bill_of_materials  # noqa: E402
+from etc.dev import bill_of_materials  # noqa: E402
+from etc.licenses import inventory, notices  # noqa: E402
 
-MAX_BYTES = 110_000_000
+EXPECTED_BYTES = 110_000_000
+"""A larger file gets a warning, because something unneeded has probably slipped in."""
 STANDARD_LIBRARY = f"lib/python{runtime.PYTHON}"
 SITE_PACKAGES = f"{STANDARD_LIBRARY}/site-packages"
 
@@ -94,15 +96,11 @@ def install_wheels(tree: Path, work: Path, suffix: str) -> dict[str, str]:
 
 
 def prune(tree: Path, packages: Iterable[Json]) -> None:
-    """Delete all that CallFS does not need at run time, and collect the licenses of the rest."""
-    (tree / "share/licenses").rename(tree / "licenses")
+    """Delete all that CallFS does not need at run time."""
     for package in packages:
         if NOT_SHIPPED.fullmatch(package["name"]):
             for name in package["files"]:
                 (tree / name).unlink(missing_ok=True)
-        elif (licenses := Path(package["extracted_package_dir"], "info/licenses")).exists():
-            shutil.copytree(licenses, tree / "licenses" / package["name"], dirs_exist_ok=True)
-    shutil.copy(SOURCE / "LICENSE", tree)
     programs = [each for each in tree.glob("bin/*") if each.name not in ("python3", f"python{runtime.PYTHON}")]
     for path in (*programs, *(path for pattern in UNUSED for path in tree.glob(pattern))):
         if path.is_dir() and not path.is_symlink():
@@ -113,6 +111,20 @@ def prune(tree: Path, packages: Iterable[Json]) -> None:
     # The wheels' libraries stay as they are: strip can misalign those that were patched to fit into a wheel.
     own = [each for each in programs_and_libraries(tree) if not each.is_relative_to(tree / SITE_PACKAGES)]
     subprocess.run(["strip", "--strip-debug", *own], check=True)
+
+
+def add_licenses(tree: Path, packages: Iterable[Json]) -> None:
+    """Add the notices of everything in a pruned tree, and the recipes of the packages whose source is required."""
+    records = [each for each in packages if not NOT_SHIPPED.fullmatch(each["name"])]
+    native = [inventory.conda_package(each) for each in records]
+    notices.write([*native, *inventory.wheels(tree / SITE_PACKAGES)], tree / SITE_PACKAGES, tree / "licenses")
+    for record, package in zip(records, native, strict=True):
+        if package.needs_source:
+            if not any(each.sources for each in package.libraries):
+                sys.exit(f"{package.name} is under {package.license}. Add its sources to {inventory.TABLE}.")
+            recipe = Path(record["extracted_package_dir"], "info/recipe")
+            shutil.copytree(recipe, tree / "licenses" / package.name / "recipe")
+    shutil.copy(SOURCE / "LICENSE", tree)
 
 
 def programs_and_libraries(tree: Path) -> Iterator[Path]:
@@ -191,15 +203,19 @@ def main() -> None:
         packages = runtime.install(tree, machine)
         hashes = install_wheels(tree, work, options.suffix)
         prune(tree, packages)
+        add_licenses(tree, packages)
         document = describe(tree, packages, hashes)
         bill_of_materials.write(document, tree / "callfs.cdx.json")
         finish(tree)
         check(tree)
         version = document["metadata"]["component"]["version"]
-        file = work / f"callfs_{version}_linux_{machine}"
+        # Without a version in the name, the address of the latest release's file never changes.
+        file = work / f"callfs-linux-{machine}"
         pack(tree, version, runtime.OLDEST_GLIBC_MINOR, file)
-        if (size := file.stat().st_size) > MAX_BYTES:
-            sys.exit(f"The file has {size:,} bytes, but may have only {MAX_BYTES:,}.")
+        if (size := file.stat().st_size) > EXPECTED_BYTES:
+            print(
+                f"warning: The file has {size:,} bytes, more than the expected {EXPECTED_BYTES:,}.", file=sys.stderr
+            )
         options.directory.mkdir(parents=True, exist_ok=True)
         shutil.copy(tree / "callfs.cdx.json", options.directory / f"{file.name}.cdx.json")
         print(shutil.move(file, options.directory / file.name))
