@@ -193,16 +193,18 @@ MINUTES ?= 60
 soak: $(VENV)/.dev-installed ## check for resource leaks under mixed load on all transports: MINUTES=60
 	SOAK_MINUTES=$(MINUTES) $(BIN)/python -m pytest tests/acceptance/test_soak.py
 
-.PHONY: test-deb-on container-tools check-release release publish-release publish-image test-newest audit lint-workflows
+.PHONY: test-deb-on container-tools test-newest audit lint-workflows
 
 deb: package-tools ## build the Debian package for this distribution and architecture in dist/
 	debian/build dist
 
 PREVIOUS_RELEASE = $(lastword $(shell cat etc/dev/releases.txt))
 
-test-deb: release container-tools ## install, upgrade and purge the package in a minimal Debian 12; needs root, 15 minutes
+test-deb: container-tools ## install, upgrade and purge the package in a minimal Debian 12; needs root, 15 minutes
 	@etc/dev/require git lintian qemu-user-static:qemu-x86_64-static
-	debian/test $(DEV)/deb dist/release/*.deb $(PREVIOUS_RELEASE)
+	rm -rf build/packages
+	$(MAKE) packages DIST=build/packages
+	debian/test $(DEV)/deb build/packages/*.deb $(PREVIOUS_RELEASE)
 
 SUITE := trixie
 ARCH  := amd64
@@ -228,6 +230,7 @@ container-tools:
 	@etc/dev/require debootstrap systemd-container:systemd-nspawn
 
 TOOLS := .venv-release
+DIST  := dist
 
 $(TOOLS)/.installed: etc/dev/release-requirements.txt
 	@$(MAKE) --no-print-directory VENV=$(TOOLS) $(TOOLS)/bin/python
@@ -237,14 +240,14 @@ $(TOOLS)/.installed: etc/dev/release-requirements.txt
 .PHONY: bundle lock-bundle test-bundle test-bundled-python
 bundle: $(TOOLS)/.installed ## build the self-contained file for this architecture in dist/; needs micromamba
 	@etc/dev/require gcc libc6-dev:/usr/include/stdio.h binutils:objdump
-	$(TOOLS)/bin/python etc/bundle/build.py dist
+	$(TOOLS)/bin/python etc/bundle/build.py $(DIST)
 
 lock-bundle: ## update the locked interpreter and native libraries of the self-contained file
 	$(PYTHON) etc/bundle/runtime.py
 
 test-bundle: $(TOOLS)/.installed container-tools ## set up and upgrade that file in a Debian without Python; needs root
-	@etc/dev/require gcc libc6-dev:/usr/include/stdio.h binutils:objdump
-	etc/bundle/test $(DEV)/deb $(TOOLS)/bin/python
+	@etc/dev/require git gcc libc6-dev:/usr/include/stdio.h binutils:objdump
+	etc/bundle/test $(DEV)/deb $(TOOLS)/bin/python $(PREVIOUS_RELEASE)
 
 BUNDLED_PYTHON := $(abspath $(DEV)/bundled-python)
 
@@ -262,25 +265,60 @@ light-wheel: | $(VENV)/bin/python ## build the wheel with only the clients' requ
 	  $(BIN)/python etc/dev/light_wheel.py "$$work"/*.whl; \
 	  mkdir -p dist; mv "$$work"/*+client-*.whl dist/; ls dist/*+client-*.whl
 
+.PHONY: check-release packages licenses crate-notices release complete-release check-release-files image
+.PHONY: check-variables publish-release publish-image
+
+RELEASE := dist/release
+
 check-release:
 	$(PYTHON) etc/dev/check_release.py $${TAG:+--tag "$$TAG"}
 
-release: package-tools check-release $(TOOLS)/.installed ## build the release files in dist/release, and publish nothing: [TAG=v1.2.3]
-	etc/dev/build-release $(TOOLS)/bin/python
+packages: package-tools check-release $(TOOLS)/.installed ## build the source archive, the wheels and the Debian package in dist/
+	etc/dev/build-packages $(TOOLS)/bin/python $(DIST)
 
-# The release workflow calls these two targets. It has collected the files of all platforms in dist/release.
-publish-release: check-release
-	cd dist/release && sha256sum callfs* >SHA256SUMS
-	gh release create "$${TAG:?}" --verify-tag --title "$$TAG" --notes 'CHANGELOG.rst lists the changes.' dist/release/*
+# UPSTREAM=no takes only what the Python package index has and what is already in $(DEV)/sources, and names the rest.
+COLLECT_LICENSES = $(TOOLS)/bin/python -m etc.licenses $(if $(filter no,$(UPSTREAM)),--no-upstream)
 
-# A fix for an older release must not become "latest", because it may not open the stores of a newer one.
-publish-image: check-release
-	@: "$${TAG:?}" "$${GITHUB_REPOSITORY:?}" "$${REGISTRY:?set this repository variable; see CONTRIBUTING.rst}"
+licenses: bundle ## collect the notices of all bundled software, and the GPL and LGPL sources, in dist/: [UPSTREAM=no]
+	$(COLLECT_LICENSES) $(DIST) $(DEV)/sources
+
+crate-notices: $(TOOLS)/.installed ## update the notices of the Rust crates in the locked wheels; needs cargo
+	$(TOOLS)/bin/python -m etc.licenses.crates
+
+release: check-release ## build every release file for this system in dist/release, and publish nothing: [TAG=v1.2.3]
+	rm -rf $(RELEASE)
+	$(MAKE) bundle packages DIST=$(RELEASE)
+	$(MAKE) complete-release
+
+# The other files get their checksums even if a source is missing, so that they can be tried.
+complete-release: $(TOOLS)/.installed
+	$(COLLECT_LICENSES) $(RELEASE) $(DEV)/sources; status=$$?; \
+	  cd $(RELEASE) && sha256sum callfs* >SHA256SUMS && cat SHA256SUMS && exit $$status
+
+# The release workflow calls the following targets, once it has the files of all systems in dist/release.
+check-release-files:
+	$(PYTHON) etc/dev/check_release.py $${TAG:+--tag "$$TAG"} --files $(RELEASE)
+
+check-variables:
+	@[ -n "$${REGISTRY:-}" ] || { echo "The repository variable REGISTRY is missing, so the image cannot be published." \
+	  "Set it as CONTRIBUTING.rst describes. The other files do not need it." >&2; exit 1; }
+
+# A fix for an older release must not become the latest, because it may not open the stores of a newer one.
+IS_LATEST = $$([ "$$TAG" = "$$(git tag --list 'v*' --sort=version:refname | tail -n 1)" ] && echo true || echo false)
+BUILD_IMAGE := docker buildx build --platform linux/amd64,linux/arm64
+
+publish-release: check-release-files
+	gh release create "$${TAG:?}" --verify-tag --latest=$(IS_LATEST) --title "$$TAG" \
+	  --notes 'CHANGELOG.rst lists the changes.' $(RELEASE)/*
+
+image: check-release ## build the image for both architectures, and publish nothing; needs Docker with QEMU
+	$(BUILD_IMAGE) .
+
+publish-image: check-variables check-release
+	@: "$${TAG:?}" "$${GITHUB_REPOSITORY:?}"
 	printenv GH_TOKEN | docker login "$$REGISTRY" --username "$$GITHUB_ACTOR" --password-stdin
 	image=$$(echo "$$REGISTRY/$$GITHUB_REPOSITORY" | tr A-Z a-z) \
-	  && newest=$$(git tag --list 'v*' --sort=version:refname | tail -n 1) \
-	  && docker buildx build --platform linux/amd64,linux/arm64 --tag "$$image:$${TAG#v}" \
-	    $$([ "$$TAG" != "$$newest" ] || echo "--tag $$image:latest") --push .
+	  && $(BUILD_IMAGE) --tag "$$image:$${TAG#v}" $$(! $(IS_LATEST) || echo "--tag $$image:latest") --push .
 
 test-newest: ## run the tests with the newest dependencies that setup.cfg allows
 	$(MAKE) test-variant VENV=.venv-newest NEWEST=yes

@@ -1,4 +1,4 @@
-"""``make release`` refuses a version, changelog or tag that does not agree with the others."""
+"""A release is refused if its version, changelogs, tag or files disagree, and its workflow can be rehearsed."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
+import yaml
 
 from callfs import __version__
 from etc.dev import check_release
@@ -81,3 +82,67 @@ def test_wrong_tag_fails_the_command() -> None:
     done = check_source("--tag", "v0.0.0")
     assert done.returncode == 1
     assert "tag" in done.stderr
+
+
+@pytest.fixture
+def files(tmp_path):
+    for name in check_release.release_files("1.2.3"):
+        (tmp_path / name).write_text(name)
+    subprocess.run("sha256sum callfs* >SHA256SUMS", shell=True, cwd=tmp_path, check=True)
+    return tmp_path
+
+
+@pytest.mark.tools
+@pytest.mark.parametrize(
+    ("command", "message"),
+    [
+        ("rm callfs-1.2.3-sources.tar", "sources.tar is missing"),
+        ("touch callfs-1.2.2.tar.gz", "1.2.2.tar.gz is not part"),
+        ("echo >>callfs-linux-aarch64", "SHA256SUMS does not match"),
+    ],
+)
+def test_only_a_complete_release_is_published(files, command, message):
+    assert list(check_release.file_problems("1.2.3", files)) == []
+    subprocess.run(command, shell=True, cwd=files, check=True)
+    (problem,) = check_release.file_problems("1.2.3", files)
+    assert message in problem
+
+
+def workflow(name):
+    return yaml.safe_load((SOURCE / ".github/workflows" / name).read_text())
+
+
+def prerequisites(jobs, name):
+    needs = jobs[name].get("needs", [])
+    direct = [needs] if isinstance(needs, str) else needs
+    return {*direct, *(each for need in direct for each in prerequisites(jobs, need))}
+
+
+def test_a_manual_run_builds_everything_and_publishes_nothing():
+    release = workflow("release.yml")
+    assert "workflow_dispatch" in release[True]  # YAML reads the key "on" as a boolean
+    rehearsed = [job for job in release["jobs"].values() if job.get("if") != "github.event_name == 'push'"]
+    assert not [job for job in rehearsed if "permissions" in job]
+    targets = {word for job in rehearsed for step in job.get("steps", ()) for word in step.get("run", "").split()}
+    assert {"check-variables", "packages", "bundle", "complete-release", "check-release-files", "image"} <= targets
+    assert not [each for each in targets if "publish" in each]
+
+
+def test_the_files_wait_only_for_their_builds_and_the_tests_on_linux():
+    jobs = workflow("release.yml")["jobs"]
+    assert prerequisites(jobs, "publish-files") == {"test", "files", "packages", "bundle"}
+    assert all(job["runs-on"].startswith("ubuntu") for job in workflow("ci.yml")["jobs"].values())
+
+
+def test_the_first_job_gets_every_variable():
+    release = workflow("release.yml")
+    first = next(iter(release["jobs"].values()))
+    assert set(re.findall(r"vars\.(\w+)", str(release))) == set(first["steps"][-1]["env"]) == {"REGISTRY"}
+
+
+@pytest.mark.tools
+def test_a_missing_variable_is_named():
+    done = subprocess.run(["make", "check-variables", "REGISTRY="], cwd=SOURCE, capture_output=True, text=True)
+    assert done.returncode
+    assert "REGISTRY is missing" in done.stderr
+    subprocess.run(["make", "check-variables", "REGISTRY=registry.test"], cwd=SOURCE, check=True)

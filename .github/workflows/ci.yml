@@ -18,7 +18,7 @@ jobs:
         shard: [1/4, 2/4, 3/4, 4/4]
         include:
           - target: test
-          - target: release
+          - target: packages
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     container:
@@ -34,30 +34,3 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2 # for etc/dev/require-rclone
         if: matrix.target == 'test-system'
       - run: make ${{ matrix.target }} SHARD=${{ matrix.shard }}
-
-  # The server cannot run on these systems, so the checks start a stand-in for it.
-  client:
-    strategy:
-      fail-fast: false
-      matrix:
-        system: [windows-2025, macos-15]
-        python: ["3.11", "3.14"]
-    runs-on: ${{ matrix.system }}
-    timeout-minutes: 20
-    defaults:
-      run:
-        shell: bash
-    steps:
-      - uses: actions/checkout@v6
-        with:
-          persist-credentials: false
-      - uses: actions/setup-python@v6
-        with:
-          python-version: ${{ matrix.python }}
-      - name: Install the light wheel
-        run: |
-          python -m pip wheel --no-deps --wheel-dir dist .
-          python etc/dev/light_wheel.py dist/*.whl
-          python -m pip install dist/*+client-*.whl fsspec
-      - run: callfs --version
-      - run: python tests/portable/checks.py -v

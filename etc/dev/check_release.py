@@ -1,6 +1,11 @@
-"""Check that the version, both changelogs, the Helm chart and the tag agree. Run it in the source directory."""
+"""
+Check that the version, both changelogs, the Helm chart and the tag agree. Run it in the source directory.
+
+It can also check that a directory has exactly the files of a release.
+"""
 
 import argparse
+import hashlib
 import re
 import sys
 from collections.abc import Iterator
@@ -35,6 +40,35 @@ def chart_problems(version: str, chart: str) -> Iterator[str]:
     for field, value in (("version", version.replace(".dev", "-dev")), ("appVersion", f'"{version}"')):
         if f"{field}: {value}" not in chart.splitlines():
             yield f"{CHART}: set {field} to {value}."
+
+
+def release_files(version: str) -> set[str]:
+    """Return the names of the files that a release publishes, apart from ``SHA256SUMS``."""
+    bundles = [f"callfs-linux-{machine}" for machine in ("x86_64", "aarch64")]
+    packages = [
+        f"callfs_{version.replace('.dev', '~dev')}+debian{release}_{architecture}"
+        for release in (12, 13)
+        for architecture in ("amd64", "arm64")
+    ]
+    others = (".tar.gz", "-py3-none-any.whl", "+client-py3-none-any.whl", "-notices.tar.gz", "-sources.tar")
+    return {
+        *bundles,
+        *(f"{each}.deb" for each in packages),
+        *(f"{each}.cdx.json" for each in (*bundles, *packages)),
+        *(f"callfs-{version}{each}" for each in others),
+    }
+
+
+def file_problems(version: str, directory: Path) -> Iterator[str]:
+    """Yield the reasons why the files in a directory must not be published."""
+    expected, found = {*release_files(version), "SHA256SUMS"}, {each.name for each in directory.glob("*")}
+    for name in sorted(expected ^ found):
+        yield f"{directory / name} {'is missing' if name in expected else 'is not part of this release'}."
+    if found == expected:
+        digests = {name: hashlib.sha256((directory / name).read_bytes()) for name in release_files(version)}
+        lines = {f"{digest.hexdigest()}  {name}" for name, digest in digests.items()}
+        if lines != set((directory / "SHA256SUMS").read_text().splitlines()):
+            yield f"{directory}/SHA256SUMS does not match the files. Run: make complete-release"
 
 
 def _changelog_problems(version: str, changelog: str) -> Iterator[str]:
@@ -74,10 +108,14 @@ def _is_dated(section: str) -> bool:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--tag", help="the Git tag of the release, such as v1.2.3")
-    tag = parser.parse_args().tag
+    parser.add_argument("--files", type=Path, help="the directory with the files of all systems")
+    options = parser.parse_args()
     (version,) = re.findall(r'(?m)^__version__ = "(.*)"', Path("callfs/__init__.py").read_text())
-    found = list(problems(version, Path("CHANGELOG.rst").read_text(), Path("debian/changelog").read_text(), tag))
+    changelogs = Path("CHANGELOG.rst").read_text(), Path("debian/changelog").read_text()
+    found = list(problems(version, *changelogs, options.tag))
     found += chart_problems(version, CHART.read_text())
+    if options.files:
+        found += file_problems(version, options.files)
     if found:
         sys.exit("\n".join(found))
 
