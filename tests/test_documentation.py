@@ -57,7 +57,7 @@ def test_the_guide_shows_the_code_of_the_example():
         each.read_text() for each in (manual.ROOT / "etc/example").iterdir() if each.suffix in (".py", ".js")
     ]
     excerpts = [
-        *blocks("README", "files.token"),
+        *blocks("README", "files.token", language="python"),
         *blocks("application", language="python"),
         *blocks("application", "new Uppy"),
         *blocks("application", "function preview"),

@@ -60,8 +60,12 @@ def test_readme(new_machine):
     machine.wait_for("grep Bearer printed")
     key = re.search(r"Bearer ([\w-]+)", machine.output)[1]
     assert machine.client(key).request("GET", "/v1/whoami").json()["is_admin"]
-    transfer = block("README", "hello.txt")
-    assert machine.run(fill(transfer, key=key)) == shown("README", transfer)
+    # tests/browser/test_readme.py runs the browser's part.
+    url = machine.run(block("README", "--signing")).split()[-1]
+    machine.run(f"curl -fsS -X PUT -d hello {url}hello.txt")
+    assert machine.client(key).request("GET", "/v1/files/eve/hello.txt").body == b"hello"
+    for refused in (f"{url}hello.txt", url.replace("/eve/", "/bob/hello.txt")):
+        assert machine.attempt(f"curl -fsS -X PUT -d other {refused}")
     assert '"openapi"' in machine.run(block("routes", "curl") + "cat openapi.json")
     assert "<html" in machine.run("curl -fsS -H 'Accept: text/html' http://127.0.0.1:8443/")
 
