@@ -5,6 +5,9 @@ It has the same length: a random nonce, a marker that no SHA-256 can be expected
 content. Backups and repairs take equal digests for equal content. CRCs collide easily, so the nonce makes each
 upload of a part unique. All copies of that part share it.
 
+The nonce has 12 bytes, the marker is ``callfs-part-crc1``, and the CRC is big-endian. In an encrypted backup, a
+name that derives from such a digest keeps its first 28 bytes, followed by the last 4 of the HMAC.
+
 A part gets one if it exceeds 256 KiB and its request declares no SHA-256 in a header, such as
 ``x-amz-content-sha256``. A part that ``fsck`` recovers as a file keeps it if the available disks have no intact
 copy. A copy of that file has a SHA-256.

@@ -1,4 +1,4 @@
-"""The node service for ``twistd``."""
+"""The node service for ``twistd``, under which a graceful stop has exit status 143."""
 
 from __future__ import annotations
 

@@ -47,6 +47,7 @@ MAX_DOWNTIME = 7 * _DAY
 MAX_DOUBT_DOWNTIME = microseconds(3600)
 """The limit for an ordinary downtime. NTP corrects a clock long before."""
 _SAVE_INTERVAL = microseconds(3600)
+"""How often a running node saves the time. After a crash, up to this much idle time counts as downtime."""
 _NOTABLE_SKEW = microseconds(1)
 
 _log = Logger()

@@ -4,6 +4,7 @@ The wrapper that encrypts the resumable uploads whose IDs have a key number.
 The data is a series of *records*. Each holds one message, which is bound to the upload's ID and to its offset. A
 single message for the whole upload would reuse nonces after a rollback or a crash. A record starts with the length
 of its plaintext, and ends with that length and its end offset, so the last record alone gives the upload's size.
+The lengths have 4 bytes and the offset 8, all big-endian. A record has up to 1 MiB of plaintext.
 
 The messages have the contexts ``callfs upload <id> <offset>`` for the record at that decimal offset,
 ``callfs upload-note <id>`` for the note, which the log has in base64, and ``callfs upload-result <id>``.

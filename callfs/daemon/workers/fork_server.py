@@ -16,7 +16,8 @@ Spawned    A separate interpreter imports the modules at once.   ``twistd`` daem
 =========  ====================================================  ==================================================
 
 A preforked server would cost an idle node about 30 MiB, because the main process copies every shared page on which
-it changes a reference count.
+it changes a reference count. The workers of a spawned server need more memory, because they share no modules
+with the main process.
 """
 
 from __future__ import annotations

@@ -10,6 +10,7 @@ the feed is read and stored afterward. A reader that finds an epoch still curren
 therefore never has a position beyond that epoch's end.
 
 The records are ``job/epoch/<number>``. Each takes about 70 bytes, and none is ever deleted. Exports omit them.
+An export has the last 1,000 epochs in its position instead; see :mod:`callfs.fs.changes.position`.
 """
 
 from __future__ import annotations

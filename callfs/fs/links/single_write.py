@@ -3,6 +3,9 @@ Stores the file of an upload in chunks once, whichever processes receive its las
 
 One process at a time holds the claim to store the file. Before each command, it records the ID that the file will
 have. After a crash or a lost response, the existence of that inode therefore shows whether the command was applied.
+
+For a day, a repetition gets the result on any node, or 404 once the file has changed. A link without remaining
+uses returns 410 instead.
 """
 
 from __future__ import annotations

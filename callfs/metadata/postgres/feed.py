@@ -7,6 +7,9 @@ rows to the record table, under a lock that writers never take.
 
 If one command depends on another, it started after the other had committed (see
 :mod:`callfs.metadata.postgres.locks`). Its changes then have higher numbers and never become visible first.
+
+A long transaction, such as an export or ``pg_dump``, slows the feed, because PostgreSQL cannot remove dead rows
+meanwhile.
 """
 
 from __future__ import annotations

@@ -18,7 +18,10 @@ from collections.abc import Iterable
 from callfs import paths
 
 MAX_LOCKED_DEPTH = 32
-"""A deeper path locks its ancestor at this depth instead, because the server's lock table has a fixed size."""
+"""
+A deeper path locks its ancestor at this depth instead, because the server's lock table has a fixed size. A change
+thus takes up to 33 locks per path, which count toward ``max_locks_per_transaction``.
+"""
 
 
 def lock_calls(store_key: str, resources: Iterable[str]) -> str:

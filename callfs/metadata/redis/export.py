@@ -2,6 +2,7 @@
 Exports a Redis store page by page, from a snapshot; see ``lua/snapshots.lua``.
 
 Redis has no snapshots for readers, so while an export runs, commands save each key before they first change it.
+The snapshot expires if the export pauses for five minutes, and the export then fails.
 """
 
 from __future__ import annotations

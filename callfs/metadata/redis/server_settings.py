@@ -1,4 +1,9 @@
-"""Checks the Redis server settings that determine whether acknowledged writes are durable."""
+"""
+Checks the Redis server settings that determine whether acknowledged writes are durable.
+
+For example, ``appendfsync everysec`` can lose a second of changes. The daemon can read the settings, and warn about
+them, only if its user may run ``CONFIG``.
+"""
 
 from __future__ import annotations
 

@@ -41,7 +41,8 @@ class DatabaseDisk:
 
     All methods block.
 
-    :param database: the database file. The reserve is a file next to it.
+    :param database: the database file. The reserve is a file next to it, with the suffix ``-reserve``. It is
+        released on a full disk, and recreated later.
     """
 
     def __init__(self, database: Path) -> None:

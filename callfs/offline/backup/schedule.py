@@ -7,6 +7,8 @@ involved, an interrupted run repeats its part, and the position outlives the bac
 
 A blob may go unread only if the new backup shares its file with the previous one through a hard link. Everything is
 read if the position is unknown, or if damage was found since the previous backup was complete.
+
+The position is in the file ``verify-<node>.position``, beside the backups.
 """
 
 from __future__ import annotations

@@ -5,6 +5,11 @@ A snapshot holds the content of one backup's directory, and its tags repeat a pa
 ordered by their claims and then by their numbers, so that neither a wrong clock nor a new backup disk changes their
 order. Snapshots without these tags are ignored.
 
+Every snapshot has the tags ``callfs``, ``store``, ``node``, ``at`` in microseconds, and ``sequence``. A diverged
+store writes ``diverged-sequence`` in place of the last, so that older versions ignore its snapshots. Optional tags
+are ``includes-s3``, ``incomplete``, ``gap``, and the rotation's rules ``daily``, ``weekly`` and ``monthly``.
+:mod:`callfs.offline.offsite.line_tags` has those of the line and the position.
+
 The tag ``term`` is the sequence number at which the sender took over, or 0. Above 0, the tag ``node`` ends in
 ``@<term>``, ``installation`` names the sender, and ``replaces`` lists its predecessors. A snapshot with ``term`` is
 numbered after the earlier ones of both its node and the cluster.

@@ -3,6 +3,8 @@ The CRC that verifies reads of a file of a single chunk, as a sidecar does for a
 
 It is the content attribute ``:crc``, and covers the content followed by its SHA-256. An attribute that was made for
 other content therefore matches nothing. Only the SHA-256 proves damage, so it decides if the CRC does not match.
+
+Files above 4 KiB and up to 256 KiB have it. Its value is the CRC-32 as 8 hex digits.
 """
 
 from __future__ import annotations
