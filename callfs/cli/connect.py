@@ -16,6 +16,7 @@ from callfs.client.daemon import DaemonClient, DaemonFailure
 from callfs.config.addresses import base_url, default_base_url
 from callfs.config.node_token import node_token
 from callfs.quick_healthcheck import LOCAL_SERVER_NAME
+from callfs.runtime.tls_client import client_context
 
 if TYPE_CHECKING:
     from callfs.config.schema import Config
@@ -117,9 +118,8 @@ def _tls_context(config: Config, url: str, is_local: bool, own_certificate: bool
     if is_local and (local := local_context(config)) is not None:
         return local
     backend = config.backend
-    context = ssl.create_default_context(
-        cafile=None if backend.internal_proxy_ca_file is None else str(backend.internal_proxy_ca_file)
-    )
+    ca_file = backend.internal_proxy_ca_file
+    context = client_context(None if ca_file is None else str(ca_file), with_system=False)
     if backend.internal_proxy_skip_tls_verify:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE

@@ -12,6 +12,7 @@ import sys
 import threading
 import time
 from contextlib import closing, suppress
+from functools import partial
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from pathlib import Path
@@ -28,6 +29,7 @@ from callfs.config.loader import check_short_names
 from callfs.config.schema import BUCKET, Config
 from callfs.config.sources import Origin
 from callfs.runtime.disk_check import require_disk
+from callfs.runtime.tls_client import client_context
 
 _STARTUP_TIMEOUT_SECONDS = 30
 _S3_ADDRESS = "127.0.0.1:9000"
@@ -225,7 +227,7 @@ def _is_in_use(address: str) -> bool:
 def _wait_until_ready(config: Config, key: str) -> bool:
     """Return whether the example command succeeds in time. Another daemon at this address would reject the key."""
     url = urlsplit(config.external_url)
-    connect = HTTPSConnection if url.scheme == "https" else HTTPConnection
+    connect = partial(HTTPSConnection, context=client_context()) if url.scheme == "https" else HTTPConnection
     deadline = time.monotonic() + _STARTUP_TIMEOUT_SECONDS
     with closing(connect(url.netloc, timeout=1.0)) as connection:
         while time.monotonic() < deadline:

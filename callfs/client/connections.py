@@ -28,17 +28,19 @@ from callfs.client import calls
 from callfs.client.bodies import EMPTY, Body
 from callfs.client.errors import ApiError, CallFSError, ConnectionFailed, ConnectionTimedOut, parse_error_response
 from callfs.client.wire import InvalidResponse, ResponseReader, decompress, request_head
+from callfs.runtime.tls_client import Trust, certificate_advice, client_context, trust_of
 
 MAX_IDLE_SECONDS = 10.0
 """The maximum idle time of a connection that is reused. Servers and proxies close idle connections."""
 MUTATION_TIMEOUT_SECONDS = 3600.0
 """The response timeout for requests that change data. A large server-side copy can take a long time."""
-NAME_MISMATCHES = (62, 64)  # OpenSSL's X509_V_ERR_HOSTNAME_MISMATCH and X509_V_ERR_IP_ADDRESS_MISMATCH
 MAX_UNQUEUED_BYTES = 256 * 1024
 """The maximum size of a transfer that a server never queues."""
 MAX_QUEUED_TIMEOUTS = 60
 """The number of timeouts for which a transfer waits while others move. By default, that is an hour."""
 
+_TRUST_ATTRIBUTE = "_trust"
+"""Where a :class:`ConnectionFailed` has the :class:`Trust` of its connection. This is not a public attribute."""
 _PROBE_SECONDS = 5.0
 _READ_BYTES = 16 * 1024
 _TLS_RECORD_BYTES = 16 * 1024
@@ -183,7 +185,7 @@ class ConnectionPool:
         self._prefix = parts.path.rstrip("/")
         self._host = parts.hostname
         self._address = address or (self._host, parts.port or (443 if parts.scheme == "https" else 80))
-        self._tls = (tls or ssl.create_default_context()) if parts.scheme == "https" else None
+        self._tls = (tls or client_context()) if parts.scheme == "https" else None
         self._headers = {"Host": _host_header(self._host, parts.port, parts.scheme), **headers}
         self._timeout_seconds = timeout_seconds
         self._mutation_timeout_seconds = mutation_timeout_seconds
@@ -289,7 +291,9 @@ class ConnectionPool:
                         connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
             return connection if self._tls is None else _start_tls(connection, self._tls, self._host)
         except OSError as error:
-            raise _failure_class(error)(f"cannot connect to {self.url}: {_reason(error)}", sent=False) from error
+            failure = _failure_class(error)(f"cannot connect to {self.url}: {_reason(error)}", sent=False)
+            setattr(failure, _TRUST_ATTRIBUTE, trust_of(self._tls))
+            raise failure from error
 
     def _write_request(self, connection: socket.socket, file: BufferedReader, request: Request) -> bool:
         """Send the request. Return whether the whole body was sent, or false if the server stopped it early."""
@@ -457,6 +461,13 @@ def _connection_lost(error: Exception, *, sent: bool = True) -> ConnectionFailed
 
 def _failure_class(error: Exception) -> type[ConnectionFailed]:
     return ConnectionTimedOut if isinstance(error, TimeoutError) else ConnectionFailed
+
+
+def advice_on_certificate(error: BaseException, how_to_trust: str) -> str | None:
+    """Return the :func:`certificate_advice` for a failed connection, or ``None`` if it had another cause."""
+    if not isinstance(error.__cause__, ssl.SSLCertVerificationError):
+        return None
+    return certificate_advice(error.__cause__, getattr(error, _TRUST_ATTRIBUTE, Trust()), how_to_trust)
 
 
 def _reason(error: OSError) -> str:

@@ -9,11 +9,11 @@ from collections.abc import Mapping
 from typing import Any
 
 from callfs.client.bodies import Body, body_of
-from callfs.client.connections import NAME_MISMATCHES, ConnectionPool, Request
+from callfs.client.connections import ConnectionPool, Request, advice_on_certificate
 from callfs.client.errors import AuthenticationFailed, CallFSError, ConnectionFailed, parse_error_response
+from callfs.runtime.tls_client import NAME_MISMATCHES
 
 _BEARER = re.compile(r"[\x21-\x7e]+")
-_OUTSIDE_VALIDITY = (9, 10)  # OpenSSL's X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED
 
 
 class DaemonFailure(CallFSError):
@@ -90,7 +90,7 @@ class DaemonClient:
         except ConnectionFailed as error:
             cause = error.__cause__ or error
             raise DaemonFailure(
-                f"cannot reach the daemon at {self.url}: {cause}. {self._advice(cause)}."
+                f"cannot reach the daemon at {self.url}: {cause}. {self._advice(error)}."
             ) from error
         finally:
             self._pool.close()
@@ -102,14 +102,12 @@ class DaemonClient:
         except ValueError:
             raise DaemonFailure(f"the server at {self.url} is not a CallFS daemon") from None
 
-    def _advice(self, error: BaseException) -> str:
-        if not isinstance(error, ssl.SSLCertVerificationError):
-            return "Check that it is running and that the URL is correct"
-        if error.verify_code in NAME_MISMATCHES:
+    def _advice(self, error: ConnectionFailed) -> str:
+        cause = error.__cause__
+        if isinstance(cause, ssl.SSLCertVerificationError) and cause.verify_code in NAME_MISMATCHES:
             return "Get a certificate for this host, or change the node's URL to a name that it lists"
-        if error.verify_code in _OUTSIDE_VALIDITY:
-            return "Renew the certificate, or correct this machine's clock"
-        return self._how_to_trust
+        advice = advice_on_certificate(error, self._how_to_trust)
+        return advice or "Check that it is running and that the URL is correct"
 
     def _rejection(self, status: int, reason: str, body: bytes) -> DaemonFailure:
         error = parse_error_response(status, reason, {}, body)

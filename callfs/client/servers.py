@@ -19,6 +19,7 @@ from urllib.parse import urlsplit
 from callfs.client.client import Client
 from callfs.client.errors import InvalidLogin
 from callfs.runtime.portable import local_os, user_directory
+from callfs.runtime.tls_client import client_context
 
 DEFAULT_NAME = "default"
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]*")
@@ -71,20 +72,12 @@ def _parse_address(text: str) -> tuple[str, int]:
 
 def trusting(ca_file: str) -> ssl.SSLContext:
     """Return a TLS context that trusts the certificates in a file in addition to the system's."""
-    tls = ssl.create_default_context()
     try:
-        try:
-            tls.load_verify_locations(ca_file)
-        except ssl.SSLError:
-            # OpenSSL cannot read UTF-16, which Windows editors and PowerShell write.
-            data = Path(ca_file).read_bytes()
-            text = data.decode(json.detect_encoding(data), "ignore")
-            tls.load_verify_locations(cadata=text.encode("ascii", "ignore").decode())
+        return client_context(ca_file)
     except (ssl.SSLError, ValueError) as error:
         raise InvalidLogin(f"the CA file {ca_file} contains no certificate in PEM format") from error
     except OSError as error:
         raise InvalidLogin(f"cannot read the CA file {ca_file}: {error.strerror}") from error
-    return tls
 
 
 def store_path(environ: Mapping[str, str]) -> Path:

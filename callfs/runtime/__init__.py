@@ -38,6 +38,7 @@ Low-level building blocks that the rest of CallFS runs on.
 ``interface_proxies.py``  Proxies for objects that provide zope interfaces
 ``trust_store.py``        The CAs that outgoing connections trust
 ``tls_trust.py``          The same CAs for Twisted
+``tls_client.py``         The TLS contexts of the standard library, and advice for rejected certificates
 ``certificates.py``       Creates keys and X.509 certificates
 ``durable_files.py``      Directories and small files that survive a power failure
 ``disk_space.py``         Detects full disks and keeps an emergency reserve

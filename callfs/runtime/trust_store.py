@@ -17,10 +17,9 @@ from pathlib import Path
 from typing import Any
 
 from callfs.runtime.shared_memory import shared_memory
+from callfs.runtime.tls_client import HASHED_NAME
 
 _CERTIFICATE = re.compile(rb"-----BEGIN ((?:TRUSTED )?CERTIFICATE)-----[^-]+-----END \1-----")
-_HASHED_NAME = "[0-9a-f]" * 8 + ".[0-9]*"
-"""OpenSSL ignores the other files in its directory."""
 
 
 def locations() -> tuple[str | None, str | None]:
@@ -36,7 +35,7 @@ def bundle_file() -> str | None:
     The file is in memory, because alerts must work on a full disk. Only this process can use its path.
     """
     file, directory = locations()
-    paths = sorted(Path(directory).glob(_HASHED_NAME)) if directory else []
+    paths = sorted(Path(directory).glob(HASHED_NAME)) if directory else []
     # The self-contained file sets both variables to the system's file, which is then as complete as without them.
     if not paths and os.environ.get("SSL_CERT_FILE") not in ("", None, os.environ.get("DEFAULT_SSL_CERT_FILE")):
         # The variable may name only a bucket's private CA. Up to 0.5.0, alerts reached public services anyway.

@@ -4,12 +4,19 @@ import os
 import ssl
 import subprocess
 import sys
+from types import SimpleNamespace
+from urllib.request import urlopen
 
 import pytest
 import requests
+from click.testing import CliRunner
 
-from callfs.config.schema import ServerConfig
+from callfs.cli import main
+from callfs.cli.connect import _tls_context
+from callfs.client.daemon import DaemonClient, DaemonFailure
+from callfs.config.schema import BackendConfig, Config, ServerConfig
 from callfs.daemon.tls.acme_order import _Trust
+from callfs.runtime import tls_client
 from callfs.runtime.trust_store import bundle_file
 from tests.support.manual import ROOT
 from tests.support.receivers import HttpReceiver, MailReceiver, new_certificate
@@ -49,6 +56,95 @@ for attempt in (bucket, twisted):
         print(error)
 """
 
+_STRICT_DEFAULTS = """
+import ssl, urllib3.connection
+
+def strict(create):
+    def create_strict(*args, **kwargs):
+        context = create(*args, **kwargs)
+        context.verify_flags |= ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
+        return context
+    return create_strict
+
+ssl.create_default_context = ssl._create_default_https_context = strict(ssl.create_default_context)
+urllib3.connection.create_urllib3_context = strict(urllib3.connection.create_urllib3_context)
+"""
+"""A module that gives any Python the defaults of 3.13."""
+
+
+def plain_ca(path):
+    """Write a CA without a key usage, as most guides make it, and return the context of a server that it signed."""
+    request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc"
+    for options in (
+        f"-subj /CN=ca -keyout ca.key -out {path.name}",
+        f"-subj /CN=server -keyout server.key -out server.crt -CA {path.name} -CAkey ca.key "
+        "-addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE",
+    ):
+        subprocess.run(f"{request} {options}".split(), cwd=path.parent, check=True, capture_output=True)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(path.with_name("server.crt"), path.with_name("server.key"))
+    return context
+
+
+@pytest.fixture
+def private_server(tmp_path, monkeypatch):
+    """The URL of a server whose CA is in ``ca.pem``, for a Python with the defaults of 3.13 and without any CA."""
+    create = ssl.create_default_context
+
+    def create_strict(**options):
+        context = create(**options)
+        context.verify_flags |= ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
+        return context
+
+    monkeypatch.setattr(ssl, "create_default_context", create_strict)
+    monkeypatch.setenv("SSL_CERT_FILE", "")  # OpenSSL then skips its built-in path
+    monkeypatch.setenv("SSL_CERT_DIR", str(tmp_path))
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    monkeypatch.delenv("CALLFS_CLIENT_URL", raising=False)
+    monkeypatch.setattr(tls_client, "_SYSTEM_FILES", (str(tmp_path / "missing.pem"), str(tmp_path / "system.pem")))
+    with HttpReceiver(plain_ca(tmp_path / "ca.pem")) as server:
+        yield f"https://{server.address}"
+
+
+def rejection(url, *options):
+    """Return what a login says about the certificate, if anything."""
+    said = CliRunner().invoke(main, ["login", *map(str, options), url], input="key").stderr
+    assert said
+    return said if "cannot connect" in said else None
+
+
+def test_a_plain_ca_is_accepted_however_it_is_named(private_server, tmp_path, monkeypatch):
+    ca = tmp_path / "ca.pem"
+    assert rejection(private_server, "--ca-file", ca) is None
+    config = Config(backend=BackendConfig(internal_proxy_ca_file=ca))
+    with urlopen(private_server, context=_tls_context(config, private_server, False, False)) as response:
+        assert response.status == 200
+    with requests.Session() as session:
+        session.mount("https://", _Trust(ServerConfig(acme_ca_file=ca)))
+        assert session.get(private_server).status_code == 200
+    monkeypatch.setenv("SSL_CERT_FILE", str(ca))
+    assert rejection(private_server) is None
+
+
+def test_the_advice_is_never_the_option_that_has_failed(private_server, tmp_path, monkeypatch):
+    new_certificate(other := tmp_path / "other.pem")
+    said = rejection(private_server, "--ca-file", other)
+    assert (f"Its issuer is not in {other}" in said, "--ca-file" in said) == (True, False)
+    tls = _tls_context(Config(backend=BackendConfig(internal_proxy_ca_file=other)), private_server, False, False)
+    with pytest.raises(DaemonFailure, match="Its issuer is not in"):
+        DaemonClient(private_server, "secret", 10, tls, how_to_trust="Set that option").get("/")
+    monkeypatch.setenv("SSL_CERT_FILE", str(other))
+    assert "issuer certificate. To trust a private CA, run 'callfs login --ca-file" in rejection(private_server)
+
+
+def test_a_python_without_any_ca(private_server, tmp_path, monkeypatch):
+    monkeypatch.setattr(tls_client, "sys", SimpleNamespace(platform="darwin"))
+    assert "trusts no CA at all. Run 'Install Certificates.command'" in rejection(private_server)
+    (tmp_path / "ca.pem").rename(tmp_path / "system.pem")
+    assert rejection(private_server) is None
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "typo.pem"))  # a choice is not overridden
+    assert f"SSL_CERT_FILE names {tmp_path / 'typo.pem'}" in rejection(private_server)
+
 
 @pytest.mark.parametrize("place", ["file", "directory", "nowhere"])
 def test_a_private_ca(tmp_path, place):
@@ -59,9 +155,13 @@ def test_a_private_ca(tmp_path, place):
         {"file": file, "directory": directory / "own.pem", "nowhere": tmp_path / "own.pem"}[place]
     )
     subprocess.run(["openssl", "rehash", directory], check=True)
+    if place == "file":
+        tls = plain_ca(file)
+    (tmp_path / "sitecustomize.py").write_text(_STRICT_DEFAULTS)
     with HttpReceiver(tls) as http, MailReceiver(tls) as mail:
         environment = {
             "PATH": os.environ["PATH"],
+            "PYTHONPATH": str(tmp_path),
             "HOME": str(tmp_path),
             "SSL_CERT_FILE": str(file),
             "SSL_CERT_DIR": str(directory),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 import math
-import ssl
+import os
 import sys
 import threading
 import time
@@ -35,7 +35,7 @@ from callfs.client import (
     ServiceUnavailable,
     Unavailable,
 )
-from callfs.client.connections import NAME_MISMATCHES
+from callfs.client.connections import advice_on_certificate
 from callfs.client.downloads import DownloadStalled
 from callfs.client.errors import is_local_error
 from callfs.client.parallel import FEW_AHEAD, IN_FLIGHT, run_all
@@ -201,13 +201,16 @@ def error_line(error: Exception, label: str) -> str:
     return f"{label}: {text}" if label and not is_named else text
 
 
+def _how_to_trust() -> str:
+    for_environment = ", or set CALLFS_CLIENT_CA_FILE" if os.environ.get("CALLFS_CLIENT_URL") else ""
+    return f"To trust a private CA, run 'callfs login --ca-file FILE URL'{for_environment}"
+
+
 def _message(error: Exception) -> str:
     if isinstance(error, AuthenticationFailed):
         return f"{error}; enter the key again with 'callfs login URL'"
-    if isinstance(error, ConnectionFailed) and isinstance(error.__cause__, ssl.SSLCertVerificationError):
-        if error.__cause__.verify_code in NAME_MISMATCHES:
-            return f"{error}. Use a host name or address that the certificate lists"
-        return f"{error}. To trust a private CA, run 'callfs login --ca-file FILE URL'"
+    if isinstance(error, ConnectionFailed) and (advice := advice_on_certificate(error, _how_to_trust())):
+        return f"{error}. {advice}"
     if isinstance(error, ApiError) and error.status == 500 and error.request_id:
         return f"{error} ({error.request_id})"
     if is_local_error(error) and error.strerror:

@@ -29,7 +29,7 @@ from callfs.cli.importing.source import Attributes, Content, Source, SourceEntry
 from callfs.client import ApiError, AuthenticationFailed, CallFSError, ConnectionFailed, ContentDamaged, NotCallFS
 from callfs.client.base import PAGE_ENTRIES
 from callfs.client.bodies import DEFAULT_CONTENT_TYPE
-from callfs.client.connections import ConnectionPool, Request, Response
+from callfs.client.connections import ConnectionPool, Request, Response, advice_on_certificate
 from callfs.client.errors import parse_error_response
 from callfs.client.retries import Retries, may_retry
 from callfs.client.values import from_headers, to_microseconds
@@ -197,8 +197,8 @@ class ServerSource(Source):
                 error.add_note(f"the error comes from {self._connections.url}")
             raise
         except ConnectionFailed as error:
-            if isinstance(error.__cause__, ssl.SSLCertVerificationError):
-                raise CallFSError(f"{error}; to trust a private CA, use --ca-file") from None
+            if advice := advice_on_certificate(error, "To trust a private CA, use --ca-file"):
+                raise CallFSError(f"{error}. {advice}") from None
             raise
 
 

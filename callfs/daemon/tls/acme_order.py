@@ -7,7 +7,6 @@ Everything in this module blocks. Its imports are slow, so it is imported only w
 
 from __future__ import annotations
 
-import ssl
 import time
 from collections.abc import MutableMapping
 from contextlib import closing, suppress
@@ -28,6 +27,7 @@ from requests.adapters import HTTPAdapter
 from callfs import __version__
 from callfs.config.schema import ServerConfig
 from callfs.jobs.health.acme import OrderFailed, Reason
+from callfs.runtime.tls_client import client_context
 from callfs.runtime.trust_store import bundle_file
 
 _REQUEST_SECONDS = 30
@@ -65,9 +65,7 @@ class _Trust(HTTPAdapter):
     """A transport that trusts the system's CAs and ``server.acme_ca_file``."""
 
     def __init__(self, server: ServerConfig) -> None:
-        self._context = ssl.create_default_context()
-        if server.acme_ca_file is not None:
-            self._context.load_verify_locations(server.acme_ca_file)
+        self._context = client_context(None if server.acme_ca_file is None else str(server.acme_ca_file))
         super().__init__()
 
     def init_poolmanager(self, *args: Any, **kwargs: Any) -> None:

@@ -27,6 +27,7 @@ from functools import partial
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
+from callfs.runtime.tls_client import configure_libraries
 from callfs.runtime.trust_store import configure_requests
 
 _INVALID = "Apprise does not accept this URL; check its scheme and its required parts"
@@ -248,6 +249,7 @@ def _run(request: dict[str, Any]) -> list[str]:
 
 
 if __name__ == "__main__":
+    configure_libraries()
     try:
         os.write(1, json.dumps(_run(json.load(sys.stdin))).encode())
     finally:
