@@ -52,7 +52,7 @@ class Duration(click.ParamType):  # type: ignore[type-arg]  # not generic in cli
         seconds = None if self._needs_unit and is_bare_number(text) else seconds_from_text(text)
         if seconds is None or not self._limits[0] <= seconds <= self._limits[1]:
             self.fail(f"{text!r} is not {self._allowed}", param, ctx)
-        _warn(param, doubt_about_duration(text) if self._is_long else None)
+        _warn(param, doubt_about_duration(text, self._is_long))
         return int(seconds)
 
 
@@ -104,7 +104,7 @@ class Time(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8
             # A bare number can be a date, such as 20260131.
             if is_bare_number(text) or (age := seconds_from_text(text)) is None:
                 return datetime.fromisoformat(text.upper()).astimezone(UTC)
-            _warn(param, doubt_about_duration(text) if self._is_long else None)
+            _warn(param, doubt_about_duration(text, self._is_long))
             return datetime.now(UTC) - timedelta(seconds=age)
         except (ValueError, OverflowError):
             self.fail(

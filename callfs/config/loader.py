@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
+from operator import attrgetter
 from pathlib import Path
 
 from callfs.config.budget import budget_doubts, divide
@@ -98,8 +99,10 @@ def load_valid_parts(config_path: Path | None, environ: Mapping[str, str], cwd: 
 
 def _doubts(values: Mapping[str, RawValue]) -> Iterator[str]:
     """Yield a warning for each value that may lack a unit or have the wrong one."""
+    defaults = Config()
     for key, raw in values.items():
-        if doubt := VALUE_TYPES[key].doubt(raw.value.text if isinstance(raw.value, RawText) else str(raw.value)):
+        text = raw.value.text if isinstance(raw.value, RawText) else str(raw.value)
+        if doubt := VALUE_TYPES[key].doubt(text, attrgetter(key)(defaults)):
             yield f"{key}: {doubt}"
 
 

@@ -26,6 +26,8 @@ from callfs.runtime.quantities import (
 )
 
 MAX_INTEGER = 2**63 - 1
+_MAX_SMALL_BYTES = 1 << 20
+"""The largest default of a size whose values are usually kilobytes."""
 _INTEGER = re.compile(r"[+-]?[0-9]{1,20}")
 _DECIMAL = re.compile(r"[+-]?[0-9]{1,20}(\.[0-9]{1,20})?")
 _BOOLEANS = {
@@ -131,8 +133,8 @@ class Duration(ValueType):
             self.reject(key, value, origin)
         return float(seconds)
 
-    def doubt(self, text: str) -> str | None:
-        return doubt_about_duration(text) if self._is_long else None
+    def doubt(self, text: str, default: object) -> str | None:
+        return doubt_about_duration(text, self._is_long, default if isinstance(default, int | float) else 0)
 
 
 def _bounded(number: int | float) -> float:
@@ -141,15 +143,10 @@ def _bounded(number: int | float) -> float:
 
 
 class Size(ValueType):
-    """
-    A number of bytes.
+    """A number of bytes."""
 
-    :param is_large: whether values are usually megabytes or more, so that a small bare number may be a mistake.
-    """
-
-    def __init__(self, minimum: int = 0, is_large: bool = False) -> None:
+    def __init__(self, minimum: int = 0) -> None:
         self._minimum = minimum
-        self._is_large = is_large
         self.allowed = f"a number of bytes or text like 64KiB, 10GiB; at least {minimum}"
 
     def check(self, key: str, value: object, origin: Origin) -> int:
@@ -160,8 +157,8 @@ class Size(ValueType):
             self.reject(key, value, origin)
         return size
 
-    def doubt(self, text: str) -> str | None:
-        return doubt_about_size(text) if self._is_large else None
+    def doubt(self, text: str, default: object) -> str | None:
+        return doubt_about_size(text, is_large=not isinstance(default, int) or default > _MAX_SMALL_BYTES)
 
 
 class SizeOr(Size):

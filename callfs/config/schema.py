@@ -228,7 +228,7 @@ class BackendConfig:
     s3_kms_key_id: OptionalText = None
     s3_labels: Flag = False
     s3_cache_path: Annotated[Path | None, Optional(FilePath())] = None
-    s3_cache_size: Annotated[int, Size(minimum=MIB, is_large=True)] = 10 * GIB
+    s3_cache_size: Annotated[int, Size(minimum=MIB)] = 10 * GIB
     internal_proxy_skip_tls_verify: Flag = False
     internal_proxy_ca_file: ReadableFile = None
 
@@ -322,7 +322,7 @@ class ErasureConfig:
     write_parity: Annotated[int | None, Optional(Integer(1, 255))] = None
     chunk_size: Annotated[int, Size(minimum=1)] = 256 * KIB
     repair_delay: Seconds = 900.0
-    scrub_rate: Annotated[int, Size(minimum=1, is_large=True)] = 32 * MIB
+    scrub_rate: Annotated[int, Size(minimum=1)] = 32 * MIB
     scrub_interval: Seconds = 86400.0
 
 
@@ -405,7 +405,7 @@ class ThumbnailsConfig:
     """The ``thumbnails`` section: thumbnails of images, and the size of the node's cache for them."""
 
     enabled: Flag = True
-    cache_size: Annotated[int, Size(is_large=True)] = 512 * MIB
+    cache_size: Annotated[int, Size()] = 512 * MIB
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -52,8 +52,12 @@ class ValueType:
         """Validate a plain value and return its parsed form."""
         raise NotImplementedError
 
-    def doubt(self, text: str) -> str | None:
-        """Say how a valid value is read if its author may have meant something else. Otherwise return ``None``."""
+    def doubt(self, text: str, default: object) -> str | None:
+        """
+        Say how a valid value is read if its author may have meant something else. Otherwise return ``None``.
+
+        :param default: the setting's default, which shows the scale of its usual values.
+        """
         return None
 
     def reject(self, key: str, value: object, origin: Origin, allowed: str | None = None) -> NoReturn:
@@ -95,6 +99,9 @@ class Optional(ValueType):
 
     def check(self, key: str, value: object, origin: Origin) -> Any:
         return self._empty_value if value is None or value == "" else self.kind.check(key, value, origin)
+
+    def doubt(self, text: str, default: object) -> str | None:
+        return self.kind.doubt(text, default)
 
 
 class ListOf(ValueType):

@@ -21,8 +21,13 @@ _SIZE = re.compile(rf"({_NUMBER}) ?([a-zA-Z]*)")
 _SIZE_UNITS = {
     letter + suffix: base**power
     for power, letter in enumerate(("", *"kmgtpe"))
-    for suffix, base in (("", 1024), ("ib", 1024), ("b", 1000))
+    for suffix, base in (("", 1024), ("ib", 1024), ("b", 1000), ("i", 1024))
+    if letter or suffix != "i"
 }
+_MAX_COUNT = 366
+"""The largest bare number that may be a count of minutes, hours or days."""
+_SHORT_SECONDS = 300
+"""Durations below this are commonly given in seconds or milliseconds, and longer ones in larger units."""
 
 
 def is_bare_number(text: str) -> bool:
@@ -48,7 +53,7 @@ def seconds_from_text(text: str) -> float | None:
 
 def bytes_from_text(text: str) -> int | None:
     """
-    Parse ``64k`` or ``64KiB`` (powers of 1024), ``5MB`` (powers of 1000) or a bare number of bytes.
+    Parse ``64k``, ``64Ki`` or ``64KiB`` (powers of 1024), ``5MB`` (powers of 1000) or a bare number of bytes.
 
     Units are case-insensitive. A fraction of a byte is dropped.
 
@@ -60,21 +65,45 @@ def bytes_from_text(text: str) -> int | None:
     return int(Decimal(match[1]) * unit)
 
 
-def doubt_about_duration(text: str) -> str | None:
-    """Say how a duration is read if its author may have meant days or months. Otherwise return ``None``."""
+def doubt_about_duration(text: str, is_long: bool, usual_seconds: float = 0) -> str | None:
+    """
+    Say how a duration is read if its author may have meant another unit. Otherwise return ``None``.
+
+    :param is_long: whether values are usually days or more, so that ``6m`` may also be a mistake for six months.
+    :param usual_seconds: a typical value, or 0 if there is none.
+    """
     text = text.strip()
-    if is_bare_number(text) and 0 < float(text) <= 366:
-        return f"{text} means seconds; write {text}d for days, or {text}s to confirm"
-    if re.fullmatch("[0-9]{1,2}m", text) and 0 < (count := int(text[:-1])) <= 36:
+    if is_bare_number(text) and (meant := _likely_unit(float(text), is_long, usual_seconds)):
+        return f"{text} means seconds; write {text}{meant}, or {text}s to confirm"
+    if is_long and re.fullmatch("[0-9]{1,2}m", text) and 0 < (count := int(text[:-1])) <= 36:
         return f"{text} means minutes, not months; write {count * 30}d for months, or {count * 60}s to confirm"
     return None
 
 
-def doubt_about_size(text: str) -> str | None:
-    """Say how a size is read if its author may have meant a larger unit. Otherwise return ``None``."""
+def _likely_unit(number: float, is_long: bool, usual_seconds: float) -> str | None:
+    """Return the unit that an implausible number of seconds probably lacks, followed by its name."""
+    if is_long:
+        return "d for days" if 0 < number <= _MAX_COUNT else None
+    if usual_seconds < _SHORT_SECONDS:
+        # For a timeout of 30 s, 3600 is plausible, but 30000 is not.
+        return "ms for milliseconds" if 0 < 500 * usual_seconds <= number else None
+    if not 0 < number <= min(_MAX_COUNT, usual_seconds / 30):  # for a delay of 15 minutes, 60 is, but 15 is not
+        return None
+    if usual_seconds > 86400:
+        return "d for days"
+    return "h for hours" if usual_seconds > 3600 else "m for minutes"
+
+
+def doubt_about_size(text: str, is_large: bool = True) -> str | None:
+    """
+    Say how a size is read if its author may have meant a larger unit. Otherwise return ``None``.
+
+    :param is_large: whether values are usually megabytes or more. Otherwise a number such as 4096 is plausible.
+    """
     text = text.strip()
-    if is_bare_number(text) and 0 < float(text) < 100_000:
-        return f"{text} means bytes; add a unit as in {text}MiB, or write {text}B to confirm"
+    limit, unit = (100_000, "MiB") if is_large else (1000, "KiB")
+    if is_bare_number(text) and 0 < float(text) < limit:
+        return f"{text} means bytes; add a unit as in {text}{unit}, or write {text}B to confirm"
     return None
 
 

@@ -28,7 +28,7 @@ LEAVES = {name: command for name, command in TREE.items() if not isinstance(comm
 
 WITHOUT_LOGIN = {
     "they work on this machine's files": "serve server config tls completion metadata backup restore export fsck "
-    "setup import where doctor healthcheck",
+    "setup import where doctor healthcheck version",
     "their routes accept only the internal secret": "cluster node redundancy rebalance replication erasure "
     "encryption repair",
 }
@@ -151,6 +151,8 @@ def convert(line):
         ("redundancy status --wait 1_000", 1000, ""),
         ("find --min-size 500", 500, ""),
         ("find --min-size 0.3k", 307, ""),
+        ("find --min-size 2Ki", 2048, ""),
+        ("policy set --quota 1.5Gi", 3 << 29, ""),
         ("find --max-size 2GB", 2 * 10**9, ""),
         ("policy set --keep 0", 0, ""),
         ("policy set --keep 360s", 360, ""),

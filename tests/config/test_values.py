@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from operator import attrgetter
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,8 @@ from twisted.internet.testing import MemoryReactorClock
 
 from callfs.config.addresses import base_url, default_base_url, endpoint_description, is_listen_address
 from callfs.config.environment import variable_name
+from callfs.config.loader import _doubts
+from callfs.config.scalars import Duration, Size
 from callfs.config.schema import (
     VALUE_TYPES,
     Config,
@@ -23,7 +26,7 @@ from callfs.config.schema import (
 )
 from callfs.config.secret import Secret
 from callfs.config.shared import shared_settings
-from callfs.config.sources import ConfigurationError, Problem
+from callfs.config.sources import ConfigurationError, Origin, Problem, RawValue
 from callfs.model import ErasurePlacement
 from callfs.runtime.quantities import bytes_from_text, seconds_from_text, text_from_bytes, text_from_seconds
 from callfs.storage.settings import ErasureSettings
@@ -438,6 +441,51 @@ def test_a_doubtful_retention_is_kept_with_a_warning(folder, value, seconds, war
         assert [each.partition(",")[0] for each in found] == [f"metadata_store.initial_keep: {warning}"] * bool(
             warning
         )
+
+
+def keys_of(kind):
+    return [key for key, each in VALUE_TYPES.items() if isinstance(getattr(each, "kind", each), kind)]
+
+
+def doubts_about(key, value):
+    """Return the warnings for a value, or ``None`` if it is refused. The rules between keys do not apply."""
+    origin = Origin("config.yaml", Path(), Path.read_text)
+    try:
+        VALUE_TYPES[key].check(key, value, origin)
+    except ConfigurationError:
+        return None
+    return list(_doubts({key: RawValue(value, origin)}))
+
+
+@pytest.mark.parametrize("key", keys_of(Size))
+def test_every_size_takes_the_units_of_kubernetes_and_doubts_a_small_number(key):
+    origin = Origin("config.yaml", Path(), Path.read_text)
+    for power, letter in enumerate("KMGT", start=1):
+        for unit in (f"{letter}i", f"{letter}iB", letter):
+            assert VALUE_TYPES[key].check(key, f"524288{unit}", origin) == 524288 * 1024**power
+    for number in (1, 20, 512):
+        doubts = doubts_about(key, number)
+        assert doubts is None or f"{key}: {number} means bytes" in "".join(doubts)
+        assert not doubts_about(key, f"{number}B")
+    assert not any(doubts_about(key, each) for each in (0, attrgetter(key)(Config()), 1 << 30))
+
+
+@pytest.mark.parametrize("key", keys_of(Duration))
+def test_every_duration_doubts_a_number_in_its_customary_unit(key):
+    default = attrgetter(key)(Config())
+    usual = default or 7 * 86400
+    unit_seconds = next((each for each in (86400, 3600, 60) if usual >= 5 * each), 0.001)
+    number = min(round(usual / unit_seconds), 365) if unit_seconds > 1 else round(usual / unit_seconds)
+    assert f"{key}: {number} means seconds" in "".join(doubts_about(key, number))
+    assert doubts_about(key, f"{number}s") == []
+    assert not any(doubts_about(key, each) for each in (0, default, usual / 2, usual * 10))
+
+
+def test_sizes_as_people_type_them(folder):
+    bucket = "s3_bucket_name: files, s3_access_key: id, s3_secret_key: key"
+    loaded = folder.load(f"{{limits: {{memory: 512Mi}}, backend: {{tier_below_free: 20, {bucket}}}}}")
+    assert (loaded.config.limits.memory, loaded.config.backend.tier_below_free) == (512 << 20, 20)
+    assert loaded.doubts[0].startswith("backend.tier_below_free: 20 means bytes")
 
 
 def test_a_fraction_of_a_byte_is_a_missing_unit(folder):
