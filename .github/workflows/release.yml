@@ -49,6 +49,7 @@ jobs:
           name: part-${{ matrix.suite }}-${{ runner.arch }}
           path: dist/callfs_*
           if-no-files-found: error
+          overwrite: true
       - name: Keep one copy of both wheels and the source archive
         if: strategy.job-index == 0
         uses: actions/upload-artifact@v7
@@ -56,6 +57,7 @@ jobs:
           name: part-python
           path: dist/callfs-*
           if-no-files-found: error
+          overwrite: true
 
   bundle:
     strategy:
@@ -78,6 +80,7 @@ jobs:
           name: part-bundle-${{ runner.arch }}
           path: dist/callfs-linux-*
           if-no-files-found: error
+          overwrite: true
 
   files:
     needs: [packages, bundle]
@@ -99,6 +102,7 @@ jobs:
           name: release
           path: dist/release/*
           if-no-files-found: error
+          overwrite: true
 
   image:
     if: github.event_name != 'push'
