@@ -10,7 +10,6 @@ from collections.abc import Iterator, Mapping
 from functools import partial
 from pathlib import Path
 
-import callfs
 from benchmarks.figures import Figure, Scale, compare, interleave_pair
 from tests.support.forking import child_environment
 
@@ -21,7 +20,7 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Build the file, and run a light command and one that imports the server. Both sides have bytecode."""
     source = Path(__file__).parent.parent
     subprocess.run(["make", "--silent", "bundle"], cwd=source, stdout=sys.stderr, check=True)
-    file = source / "dist" / f"callfs_{callfs.__version__}_linux_{platform.machine()}"
+    file = source / "dist" / f"callfs-linux-{platform.machine()}"
     environment = child_environment({"XDG_DATA_HOME": str(directory)})
     environment.pop("PYTHONDONTWRITEBYTECODE", None)
     # For root, the file would unpack itself into /opt.
