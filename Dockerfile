@@ -1,4 +1,5 @@
 # The CallFS image; see docs/start/containers.rst. Build it with: docker build -t callfs .
+# To record the build for "callfs version", run "debian/copy-source DIRECTORY" first, and build that directory.
 # tests/manual/test_containers.py replays these steps, so use only the instructions that it understands.
 
 # The steps are the same for linux/amd64 and linux/arm64.

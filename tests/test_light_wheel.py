@@ -95,6 +95,8 @@ SESSION = """
 1 status --json | "verdict"
 0 status --test-notification | delivered
 3 status --acknowledge corruption
+0 version --verbose | light wheel in
+0 version --json | "used_by": "Python"
 0 completion bash | _CALLFS_COMPLETE
 0 --help-all | fsck
 0 user add --help | --password

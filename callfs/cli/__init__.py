@@ -12,6 +12,7 @@ daemon's imports.
 - ``importing/``, ``exporting/``: bring ordinary files in and out
 - ``recall``: the passes of ``policy recall``
 - ``status``, ``doctor``, ``healthcheck``, ``where``: diagnose problems
+- ``version``, ``build_stamp``: the build and the libraries of this program
 - ``status_report``, ``notifications``: the parts of ``status`` for any server
 - ``node_status``, ``node_notifications``: its parts for the local node
 - ``light``: refuses what the light wheel cannot do
@@ -77,11 +78,12 @@ COMMANDS = {
     "where": ("callfs.cli.where", "where", "Show where a file is stored, or which file owns a blob."),
     "status": ("callfs.cli.status", "status", "Check whether the data is safe."),
     "doctor": ("callfs.cli.doctor", "doctor", "Diagnose problems and suggest fixes."),
+    "version": ("callfs.cli.version", "version", "Show the version, the build and the libraries."),
     "completion": ("callfs.cli.completion", "completion", "Print a shell completion script."),
     "tls": ("callfs.cli.tls", "tls", "Create a self-signed certificate for HTTPS."),
 }
 """The node commands. Each maps to its module, its attribute name in that module, and its summary in the help."""
-_PORTABLE = {*files.COMMANDS, "user", "group", "key", "policy", "webhook", "status", "completion"}
+_PORTABLE = {*files.COMMANDS, "user", "group", "key", "policy", "webhook", "status", "version", "completion"}
 """The commands that need only a login and click. The others need Linux and the server's libraries."""
 
 _EVERYDAY = {
@@ -135,7 +137,6 @@ _SYNONYMS = {
     "config init": ("init",),
     "server": ("start", "run"),
     "--help": ("help",),
-    "--version": ("version",),
 }
 """The names that other tools use for a command."""
 
@@ -218,6 +219,12 @@ class LazyGroup(click.Group):
         command: click.Command = getattr(import_module(module), name)
         _add_server_option(command, cmd_name in files.COMMANDS)
         return command
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Parse the options. ``--version --verbose`` stands for ``version --verbose``."""
+        if set(args) in ({"--version", "--verbose"}, {"--version", "-v"}):
+            args = ["version", "--verbose"]
+        return super().parse_args(ctx, args)
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]

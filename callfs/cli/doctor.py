@@ -18,12 +18,13 @@ from callfs.backends.localfs.sidecar_files import read_sidecar
 from callfs.cli.administrator import local_client
 from callfs.cli.connect import connect, node_url
 from callfs.cli.files.common import printable
-from callfs.cli.json_report import json_report, record_item
+from callfs.cli.json_report import json_report, record, record_item
 from callfs.cli.node_status import PROBE_TIMEOUT_SECONDS, TIMEOUT_SECONDS, explain_failure
 from callfs.cli.options import config_option, config_path, load_configuration
 from callfs.cli.running_daemon import running_pid
 from callfs.cli.status_report import settled, subject_of
 from callfs.cli.store_job import CommandFailed, run_with_store
+from callfs.cli.version import inspect_software
 from callfs.client import CallFSError as ClientError
 from callfs.client.daemon import DaemonFailure
 from callfs.config.schema import Config
@@ -71,14 +72,17 @@ def doctor() -> None:
     metadata store, S3, the local daemon, the other nodes and their clocks, and the redundancy of all files. Also
     shows the size of the history, and files in the data directory or the bucket that CallFS does not serve.
 
-    The output includes the findings of `callfs status`. Those marked NOTE, such as a single disk or an old backup,
-    do not affect the exit status.
+    The output starts with that of `callfs version --verbose`, and includes the findings of `callfs status`. Those
+    marked NOTE, such as a single disk or an old backup, do not affect the exit status.
 
     The command changes nothing and can run while the daemon is running. Run it as the daemon's user, so that it
     checks that user's permissions and quotas.
 
     Exit status: 0 if all checks pass, 1 if problems were found, 2 on a usage or configuration error.
     """
+    software = inspect_software()
+    click.echo("\n".join(software.lines()) + "\n")
+    record(software=software.as_json())
     loaded = load_configuration(config_path(), warn=False)
     config: Config = loaded.config
     problems: list[str] = []

@@ -22,11 +22,14 @@ class ServerMissing(click.ClickException):
 
 def has_server() -> bool:
     """Return whether this is a full installation."""
-    if sys.platform == "win32":
-        return False
+    return sys.platform != "win32" and not is_light_wheel()
+
+
+def is_light_wheel() -> bool:
+    """Return whether the light wheel has installed this program."""
     # The wheels differ only in their metadata. Trying imports would accept an application's own, unsuitable
     # versions of the libraries, and importlib.metadata would slow down every command.
-    return not (Path(callfs.__file__).parents[1] / f"callfs-{callfs.__version__}+client.dist-info").exists()
+    return (Path(callfs.__file__).parents[1] / f"callfs-{callfs.__version__}+client.dist-info").exists()
 
 
 def require_server(subject: str, hint: str = "") -> None:
