@@ -12,6 +12,7 @@
 - ``step``: one change of a plan
 - ``plan``: lists the changes, and applies them or rolls them back
 - ``listener``: examines the running node through its listener
+- ``firewall``: finds the node's ports that firewalld closes
 - ``data_disk``: opens the service's sandbox for data on a separate disk
 - ``backups``: hands over the backup directory, and previews the retention
 - ``encryption``: provides the key file and its saved copy, and enables encryption

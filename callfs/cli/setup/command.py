@@ -18,7 +18,7 @@ from callfs import __version__
 from callfs.cli.files.failures import EXPECTED_ERRORS, FAILURE_STATUS, USAGE_ERRORS, USAGE_STATUS, UsageFailure
 from callfs.cli.options import config_option, config_path, exit_if_invalid
 from callfs.cli.quantities import Duration
-from callfs.cli.setup import systemd
+from callfs.cli.setup import firewall, systemd
 from callfs.cli.setup.checks import fetch_terms
 from callfs.cli.setup.data_disk import require_writable
 from callfs.cli.setup.installation import Installation, inspect
@@ -144,6 +144,11 @@ _LOCK = "/run/callfs-setup.lock"
     "is not started.",
 )
 @click.option(
+    "--allow-older-build",
+    is_flag=True,
+    help="Install this program even if the service runs a newer build of the same version.",
+)
+@click.option(
     "-y",
     "--yes",
     is_flag=True,
@@ -162,7 +167,10 @@ def setup(**given: Any) -> None:
     The self-contained file and a virtual environment first install the users, the directories, the systemd units
     and /usr/local/bin/callfs. A newer version upgrades them and restarts the service. If a self-contained file
     fails before its node is ready, the previous file returns, and so does the metadata of an SQLite store without
-    Raft. The units of the Debian package and hand-made units are never changed.
+    Raft. The units of the Debian package and hand-made units are never changed. If sudo does not search
+    /usr/local/bin, as on RHEL, the command is also linked into /usr/sbin.
+
+    The setup never changes a firewall. If firewalld closes the server's ports, it shows how to open them.
 
     Run it again to change an answer. Keys, data and other settings are kept, and encryption is never disabled. If
     the service does not start or the CA refuses, the previous configuration is restored.
@@ -218,7 +226,7 @@ def _fail(text: str, error: BaseException, status: int) -> NoReturn:
 def _set_up(options: Options) -> None:
     options.check()
     if os.geteuid() != 0:
-        raise CommandFailed("the command changes the system's service, so it needs root; run 'sudo callfs setup'")
+        raise CommandFailed("the command changes the system's service, so it needs root; run it again with sudo")
     try:
         fcntl.flock(os.open(_LOCK, os.O_RDONLY | os.O_CREAT, 0o600), fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -351,6 +359,8 @@ def _finish(installation: Installation, answers: Answers, plan: Plan, prompter: 
             f"Warning: from this machine, {plan.config.external_url} leads to another server. Unless that is your "
             "proxy or router, check the name and its DNS record before anyone signs in there."
         )
+    if not installation.is_cluster and (advice := firewall.warning(plan.config)):
+        TERMINAL.warn(f"Warning: {advice}.")
     for line in ("", *summary(installation, answers, plan), ""):
         TERMINAL.say(line)
     installation.run("status")  # it may ask for a backup or another disk, which is no failure of the setup

@@ -36,6 +36,7 @@ _FOR_CLUSTERS = (
     "include_secrets",
     "recovery_file",
     "no_secrets",
+    "allow_older_build",
     "yes",
     "dry_run",
 )
@@ -79,6 +80,7 @@ class Options:
     trial: bool
     promote: bool
     install_only: bool
+    allow_older_build: bool
     yes: bool
     dry_run: bool
 
@@ -90,7 +92,8 @@ class Options:
         for name in _FOR_RESTORE:
             if self._is_given(name) and self.restore is None:
                 raise UsageFailure(f"--{name} requires --restore")
-        if self.install_only and (refused := self._given_except("install_only", "yes", "dry_run")):
+        refused = self._given_except("install_only", "allow_older_build", "yes", "dry_run")
+        if self.install_only and refused:
             raise UsageFailure(f"--install-only configures nothing; omit it, or omit {', '.join(refused)}")
         self.implied_certificate()
 

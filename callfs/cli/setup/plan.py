@@ -21,7 +21,7 @@ from typing import Any
 
 from callfs.cli.encryption.activation import saved_copy_warnings
 from callfs.cli.files.failures import EXPECTED_ERRORS, format_error
-from callfs.cli.setup import checks, data_disk, encryption, offsite, recovery_file, systemd
+from callfs.cli.setup import checks, data_disk, encryption, firewall, offsite, recovery_file, systemd
 from callfs.cli.setup.backups import (
     Retention,
     adopt_backups,
@@ -129,6 +129,9 @@ class Plan:
         before, directory = self._before, self._answers.backup_directory
         if before.config.server.trusted_proxies and not before.config.tls and self.config.tls:
             yield "the node is configured for a reverse proxy, which will have to connect with HTTPS"
+        # The CA needs an open port during the setup. The other ports can wait for the closing lines.
+        if self.needs_certificate and (advice := firewall.warning(self.config)):
+            yield f"{advice}. Do that first, or the CA cannot issue the certificate"
         if self._answers.keys is not None:
             key_file, copy = self._answers.keys
             yield from saved_copy_warnings(copy, key_file, before.data_directories, directory)

@@ -16,18 +16,17 @@ from functools import partial
 from pathlib import Path
 from typing import NoReturn
 
+from callfs.cli.build_stamp import read_build
 from callfs.cli.setup import systemd
 from callfs.cli.setup.options import Options
-from callfs.cli.setup.service import journal, program, system_files, unit_files
+from callfs.cli.setup.service import journal, program, sudo_path, system_files, unit_files
 from callfs.cli.setup.service.journal import Entry, Journal
-from callfs.cli.setup.service.program import CURRENT, PREVIOUS
+from callfs.cli.setup.service.program import COMMAND, CURRENT, PREVIOUS
 from callfs.cli.setup.service.upgrade import RolledBack, Upgrade, find_store, rollback_failure, start_failure
 from callfs.cli.setup.step import Step
 from callfs.cli.setup.systemd import BACKUP, SERVICE, TIMER, StillRunning, systemctl
 from callfs.config.files import SYSTEM_FILE
 from callfs.offline.reporting import CommandFailed
-
-COMMAND = Path("/usr/local/bin/callfs")
 
 _PURGE_SCRIPT = Path("/var/lib/dpkg/info/callfs.postrm")
 """It remains after the package is removed. Up to 0.5.0, it deletes the configuration of any installation."""
@@ -46,10 +45,11 @@ class ServicePlan:
 
     def __init__(self, options: Options) -> None:
         self._program = program.running()
-        is_tree = self._program.tree is not None and unit_files.names_commands(self._program.commands)
+        is_tree = self._program.tree is not None and unit_files.installed_commands() == self._program.commands
         self._journal = Journal(self._program.name, continues_upgrade=is_tree)
         self._upgrade: Upgrade | None = None
         self._replaces_program = False
+        self._doubts: list[str] = []
         self.steps: list[Step] = []
         if (reason := unit_files.foreign_units()) is not None:
             if options.install_only or self._program.tree is not None:
@@ -72,6 +72,8 @@ class ServicePlan:
                 f"this is CallFS {self._program.name}, but the newer {installed} is installed; run {COMMAND} "
                 "instead. For a downgrade, first remove the installation as the manual describes"
             )
+        if installed is not None and not program.is_older(installed, self._program.name):
+            self._compare_builds(options.allow_older_build)
         self._is_new = installed is None or self._journal.has_created(unit_files.DIRECTORY / SERVICE)
         self._replaces_program = installed != self._program.name and SYSTEM_FILE.exists()
         switch = list(self._switch_steps())
@@ -85,12 +87,14 @@ class ServicePlan:
                 switch.append(Step("Enable the service" if self._is_new else "Reload the units", self._load))
         elif was_upgrading:
             switch.append(Step("Finish the upgrade", self._load))
-        self.steps = [*self._takeover_steps(), *system_files.steps(), *switch]
+        self.steps = [*self._takeover_steps(), *system_files.steps(), *switch, *sudo_path.steps()]
+        self._doubts += sudo_path.warnings()
         if switch:
             self.steps += self._cleanup_steps()
 
     def warnings(self) -> Iterator[str]:
-        """Yield the consequences that cannot be undone."""
+        """Yield the doubts, and the consequences that cannot be undone."""
+        yield from self._doubts
         if self._upgrade is None and self._replaces_program:
             yield (
                 "the setup cannot save the metadata of this installation, and an older version may not open it "
@@ -118,6 +122,26 @@ class ServicePlan:
                 self._upgrade.abort(error)
             error.add_note("The installation is not complete. Run the same command again to finish it.")
             raise
+
+    def _compare_builds(self, allows_older: bool) -> None:
+        """Refuse to replace a newer build of this version by accident, because it may have security fixes."""
+        commands = unit_files.installed_commands()
+        if commands is None or (commands == self._program.commands and self._replaced_tree is None):
+            return
+        own, installed = read_build(), program.build_of(commands)
+        if own is None or installed is None:
+            self._doubts.append(
+                f"the service runs another copy of this version, which may be a newer build (this one: "
+                f"{own or 'not recorded'}; installed: {installed or 'not recorded'})"
+            )
+        elif own.source_time < installed.source_time:
+            if not allows_older:
+                raise CommandFailed(
+                    f"this is build {own}, but the newer build {installed} of the same version is installed, and "
+                    f"may have security fixes. To keep it, run {COMMAND} instead. To replace it, add "
+                    "--allow-older-build"
+                )
+            self._doubts.append(f"build {own} replaces the newer build {installed}")
 
     def _find_upgrade(self, options: Options) -> Upgrade | None:
         """Return the upgrade that saves the metadata, if one is unfinished or can begin."""

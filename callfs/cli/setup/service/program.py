@@ -16,13 +16,15 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import callfs
+from callfs.cli.build_stamp import Build, read_build
+from callfs.cli.version import TREE_MARK
 from callfs.offline.reporting import CommandFailed
 
 TREES = Path("/opt/callfs")
 """Has one tree for each self-contained file that root has run. The file's header unpacks it."""
 CURRENT, PREVIOUS = TREES / "current", TREES / "previous"
+COMMAND = Path("/usr/local/bin/callfs")
 
-_TREE_MARK = "callfs.cdx.json"
 _HIDDEN = tuple(map(Path, ("/home", "/root", "/run", "/tmp", "/var/tmp")))  # noqa: S108 # nosec B108
 """The units' sandbox hides these directories, or a reboot empties them."""
 _ADVICE = "Use the self-contained file, or create a virtual environment in /opt/callfs as root, with umask 022"
@@ -47,7 +49,7 @@ class Program:
 def running() -> Program:
     """Return the program of this process."""
     prefix = Path(sys.prefix).resolve()
-    if (prefix / _TREE_MARK).exists():
+    if (prefix / TREE_MARK).exists():
         return Program(prefix.name, CURRENT / "bin", prefix)
     return Program(callfs.__version__, Path(sysconfig.get_path("scripts")), None)
 
@@ -60,6 +62,12 @@ def is_older(name: str, other: str) -> bool:
         return [int(each) for each in re.findall(r"\d+", release)], not development
 
     return order(name) < order(other)
+
+
+def build_of(commands: Path) -> Build | None:
+    """Return the build of the program that has a directory of commands, if it is recorded."""
+    packages = commands.resolve().parent.glob("lib*/python*/*-packages/callfs")
+    return next(filter(None, map(read_build, packages)), None)
 
 
 def require_usable(program: Program) -> None:
@@ -114,7 +122,7 @@ def unused_trees(kept: set[Path]) -> Iterator[Path]:
     for link in Path("/proc").glob("[0-9]*/exe"):
         with suppress(OSError):
             executables.append(link.readlink())
-    for mark in sorted(TREES.resolve().glob(f"[0-9]*/{_TREE_MARK}")):
+    for mark in sorted(TREES.resolve().glob(f"[0-9]*/{TREE_MARK}")):
         tree = mark.parent
         if tree not in kept and not any(each.is_relative_to(tree) for each in executables):
             yield tree

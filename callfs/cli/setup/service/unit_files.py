@@ -61,10 +61,11 @@ def installed_name() -> str | None:
     return heading["name"].decode() if heading else None
 
 
-def names_commands(directory: Path) -> bool:
-    """Return whether the service's unit starts the program in a directory of commands."""
+def installed_commands() -> Path | None:
+    """Return the directory of the command that the service's unit starts, if there is such a unit."""
     path = DIRECTORY / systemd.SERVICE
-    return path.exists() and f"\nExecStart={directory}/" in path.read_text(errors="replace")
+    line = re.search(r"(?m)^ExecStart=(/\S+)", path.read_text(errors="replace")) if path.exists() else None
+    return Path(line[1]).parent if line else None
 
 
 def _paths() -> list[Path]:
