@@ -55,7 +55,7 @@ def test_the_units_with_new_interpreters(new_machine):
 
 def test_drop_in_files(machine):
     """systemd accepts them. Only a real service manager could apply them."""
-    for number, text in enumerate(blocks("install", "[Service]")):
+    for number, text in enumerate([*blocks("install", "[Service]"), block("encryption", "[Service]")]):
         machine.write(f"/etc/systemd/system/callfs.service.d/{number}.conf", text)
     machine.run("systemd-analyze verify --man=no --recursive-errors=no callfs.service")
     assert "callfs" not in machine.output
@@ -124,6 +124,7 @@ def test_monitoring(server):
 def test_troubleshooting(server):
     server.client().stored("/file")
     assert "FINDING" not in server.run(block("troubleshooting", "callfs doctor"))
+    assert "OpenSSL (psycopg)" in server.run(block("security", "callfs version"))
     status = block("monitoring", "callfs status\n")
     assert "another disk" in server.run(f"! {status.strip()}"), "the test machine has only one"
     assert "/file" in server.run(fill(block("troubleshooting", "metadata find"), blob=blob_id(server, "/file")))

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import runpy
+
 import pytest
 
 from tests.manual.test_setup import SELF_SIGNED, fail, on_first
 from tests.support.machine import CONFIG
-from tests.support.manual import block
+from tests.support.manual import ROOT, block
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -37,6 +39,29 @@ def bare(new_machine):
     machine.write("/run/password", "correct horse battery\n")
     machine.run("for user in callfs callfs-sync; do ! id $user || userdel $user; done; rm -rf /var/lib/callfs-sync")
     return machine
+
+
+@pytest.mark.full
+def test_from_a_downloaded_file_on_rhel(bare):
+    """The file has a stand-in for the real tree, and the machine has the PATH that sudo sets on RHEL."""
+    create_venv(bare, "/opt/tree")
+    bare.write("/opt/tree/callfs.cdx.json", "{}")
+    launcher = '#!/bin/sh\nself=$(readlink -f "$0")\nexec "${{self%/*}}/python3" -I {} "$@"\n'
+    bare.write("/opt/tree/bin/callfs", launcher.format("-m callfs"))
+    bare.write("/opt/tree/bin/twistd", launcher.format("-c 'from twisted.scripts.twistd import run; run()'"))
+    runpy.run_path(str(ROOT / "etc/bundle/archive.py"))["pack"](bare.path("/opt/tree"), "1", 28, bare.path("file"))
+    bare.write("/etc/sudoers", "Defaults    secure_path = /sbin:/bin:/usr/sbin:/usr/bin\n")
+    bare.run("rm -rf /etc/sudoers.d; PATH=$SOURCE/tests/support/machine_bin:/sbin:/bin:/usr/sbin:/usr/bin")
+    download = "install -m 644 file callfs-linux-$(uname -m)"
+    bare.run(f"{download}; touch callfs.whl; sha256sum callfs* > SHA256SUMS; rm callfs.whl")
+    lines = block("install", "SHA256SUMS").strip() + SELF_SIGNED.removeprefix("callfs setup") + " --no-backup"
+    assert bare.attempt(f"echo >> callfs-linux-$(uname -m); {lines}")
+    assert ("FAILED" in bare.output, bare.path("/opt/callfs").exists()) == (True, False)
+    assert "CallFS is running at https://files.example.org/" in bare.run(f"{download}; {lines}")
+    assert "self-contained file in /opt/callfs/1-" in bare.run("callfs mkdir /a; callfs version --verbose")
+    assert "Nothing to change" in bare.run("callfs setup --install-only")
+    bare.run(block("install", "rm -r"))
+    assert bare.run("find /usr/sbin /usr/local/bin -name callfs") == ""
 
 
 def test_refusals_change_nothing(bare):
