@@ -23,6 +23,7 @@ from callfs.offline.offsite import messages
 from callfs.offline.offsite.repository import CA_FILE, Repository
 from callfs.offline.reporting import SILENT, CommandFailed, Reporter
 
+_LOCAL_PROGRAMS = "/usr/local/bin"
 _INHERITED = ("PATH", "HOME", "TMPDIR", "TZ", "SSH_AUTH_SOCK", "AWS_EC2_METADATA_DISABLED")
 _STALE_SECONDS = 31 * 60
 """The time after which an unchanged lock is abandoned. A running restic replaces its lock every five minutes."""
@@ -81,7 +82,7 @@ class Restic:
         tolerates_old: bool = False,
         report: Reporter = SILENT,
     ) -> None:
-        program = shutil.which("restic")
+        program = shutil.which("restic", path=_search_path())
         if program is None:
             raise CommandFailed("off-site backups need restic; install it with 'apt install restic' or the like")
         self.repository = repository
@@ -242,3 +243,12 @@ def _stop(process: subprocess.Popen[str]) -> None:
         process.wait(_STOP_SECONDS)
     except subprocess.TimeoutExpired:
         process.kill()
+
+
+def _search_path() -> str:
+    """Return the ``PATH``, with the directory of a downloaded restic before the system's. RHEL's sudo omits it."""
+    directories = os.get_exec_path()
+    system = [index for index, each in enumerate(directories) if each in ("/bin", "/usr/bin")]
+    if system and _LOCAL_PROGRAMS not in directories:
+        directories.insert(system[0], _LOCAL_PROGRAMS)
+    return os.pathsep.join(directories)

@@ -106,6 +106,12 @@ def test_an_old_restic_is_refused_until_a_newer_one_precedes_it(monkeypatch, tmp
     install("local", "1.0.0")
     Restic(REPOSITORY)
 
+    # Under RHEL's sudo, the command must find the same restic as the service.
+    monkeypatch.setenv("PATH", "/sbin:/bin:/usr/sbin:/usr/bin")
+    monkeypatch.setattr("callfs.offline.offsite.restic._LOCAL_PROGRAMS", str(tmp_path / "system"))
+    with pytest.raises(CommandFailed, match="system/restic has the version"):
+        Restic(REPOSITORY)
+
 
 def snapshots(*backups):
     foreign = [
