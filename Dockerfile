@@ -15,6 +15,7 @@ COPY . ./
 # twistd builds Twisted's plugin cache, which the node cannot write.
 RUN pip wheel --no-deps --no-build-isolation --no-index --wheel-dir /wheel . \
     && pip --python /opt/callfs/bin/python3 install --no-index /wheel/*.whl \
+    && python3 -m etc.licenses.notices /opt/callfs \
     && /opt/callfs/bin/twistd --help >/dev/null \
     && install -m 755 etc/container/entrypoint /opt/callfs/bin/entrypoint \
     && chmod -R a+rX /opt/callfs

@@ -307,18 +307,23 @@ check-variables:
 IS_LATEST = $$([ "$$TAG" = "$$(git tag --list 'v*' --sort=version:refname | tail -n 1)" ] && echo true || echo false)
 BUILD_IMAGE := docker buildx build --platform linux/amd64,linux/arm64
 
+# Unlike the checkout, a copy has the stamp that identifies the build.
+.PHONY: build/image
+build/image:
+	rm -rf $@ && mkdir -p build && debian/copy-source $@
+
 publish-release: check-release-files
 	gh release create "$${TAG:?}" --verify-tag --latest=$(IS_LATEST) --title "$$TAG" \
 	  --notes 'CHANGELOG.rst lists the changes.' $(RELEASE)/*
 
-image: check-release ## build the image for both architectures, and publish nothing; needs Docker with QEMU
-	$(BUILD_IMAGE) .
+image: check-release build/image ## build the image for both architectures, and publish nothing; needs Docker with QEMU
+	$(BUILD_IMAGE) build/image
 
-publish-image: check-variables check-release
+publish-image: check-variables check-release build/image
 	@: "$${TAG:?}" "$${GITHUB_REPOSITORY:?}"
 	printenv GH_TOKEN | docker login "$$REGISTRY" --username "$$GITHUB_ACTOR" --password-stdin
 	image=$$(echo "$$REGISTRY/$$GITHUB_REPOSITORY" | tr A-Z a-z) \
-	  && $(BUILD_IMAGE) --tag "$$image:$${TAG#v}" $$(! $(IS_LATEST) || echo "--tag $$image:latest") --push .
+	  && $(BUILD_IMAGE) --tag "$$image:$${TAG#v}" $$(! $(IS_LATEST) || echo "--tag $$image:latest") --push build/image
 
 test-newest: ## run the tests with the newest dependencies that setup.cfg allows
 	$(MAKE) test-variant VENV=.venv-newest NEWEST=yes
