@@ -171,6 +171,12 @@ def test_a_bad_download_is_named_and_not_kept(upstream, tmp_path, name, digest, 
     assert paths == list(tmp_path.iterdir()) == [tmp_path / "working.tar.gz"]
 
 
+def test_a_mirror_replaces_a_server_that_fails(upstream, tmp_path):
+    mirrors = (f"{upstream.url}/page/library.tar.gz", f"{upstream.url}/library.tar.gz")
+    source = Source(f"{upstream.url}/gone/library.tar.gz", DIGEST, mirrors)
+    assert downloads.fetch(source, tmp_path).read_bytes() == ARCHIVE
+
+
 def test_a_supplied_file_is_verified_and_not_downloaded(upstream, tmp_path):
     source = Source(f"{upstream.url}/library.tar.gz", DIGEST)
     with pytest.raises(downloads.Unavailable, match="not downloaded"):

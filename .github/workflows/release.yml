@@ -97,7 +97,9 @@ jobs:
           path: dist/release
           merge-multiple: true
       - run: make complete-release check-release-files
-      - uses: actions/upload-artifact@v7
+      - name: Keep the files, so that they can be tried even if one is missing
+        if: ${{ !cancelled() }}
+        uses: actions/upload-artifact@v7
         with:
           name: release
           path: dist/release/*

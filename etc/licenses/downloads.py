@@ -30,12 +30,17 @@ def fetch(source: Source, directory: Path, *, download: bool = True) -> Path:
         raise Unavailable("It was not downloaded.")
     directory.mkdir(parents=True, exist_ok=True)
     partial = path.with_name(f"{path.name}.part")
-    try:
-        _download(source.url, partial)
-        _verify(source, partial)
-        return partial.rename(path)
-    finally:
-        partial.unlink(missing_ok=True)
+    failures = []
+    for url in (source.url, *source.mirrors):
+        try:
+            _download(url, partial)
+            _verify(source, partial)
+            return partial.rename(path)
+        except Unavailable as error:
+            failures.append(str(error))
+        finally:
+            partial.unlink(missing_ok=True)
+    raise Unavailable(" A mirror: ".join(failures))
 
 
 def sha256(path: Path) -> str:

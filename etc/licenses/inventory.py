@@ -18,6 +18,7 @@ class Source:
 
     url: str
     sha256: str | None = None
+    mirrors: tuple[str, ...] = ()
 
     @property
     def name(self) -> str:
@@ -86,12 +87,12 @@ def _review(entry: dict[str, Any]) -> Review:
 
 
 def _library(name: str, **values: Any) -> Library:
-    sources = tuple(Source(**each) for each in values.pop("sources", ()))
-    return Library(name, sources=sources, **{key: _frozen(value) for key, value in values.items()})
+    sources = tuple(Source(**_frozen(each)) for each in values.pop("sources", ()))
+    return Library(name, sources=sources, **_frozen(values))
 
 
-def _frozen(value: Any) -> Any:
-    return tuple(value) if isinstance(value, list) else value
+def _frozen(values: dict[str, Any]) -> dict[str, Any]:
+    return {key: tuple(value) if isinstance(value, list) else value for key, value in values.items()}
 
 
 def wheels(site_packages: Path) -> Iterator[Package]:
