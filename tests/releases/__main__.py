@@ -26,7 +26,7 @@ def record(commit, tree, output):
     shutil.copytree(PACKAGE, tree / "tests/releases", dirs_exist_ok=True)
     environment = {name: value for name, value in os.environ.items() if not name.startswith("CALLFS_")}
     environment["PYTHONPATH"] = str(tree)
-    subprocess.run([sys.executable, "-m", "tests.releases.stores", output], cwd=tree, env=environment, check=True)
+    subprocess.run([sys.executable, "-m", "tests.releases.sample", output], cwd=tree, env=environment, check=True)
 
 
 def main():

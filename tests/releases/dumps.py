@@ -20,6 +20,12 @@ def check_anonymous(name, data):
             sys.exit(f"{name} contains {trace!r}; change the step that stored {data[max(0, at - 80) : at + 80]!r}")
 
 
+def remove_own_path(directory):
+    """Remove a directory's path from the nodes' records of their backups, which name those by absolute paths."""
+    for record in directory.glob("*/root/.*"):
+        record.write_text(record.read_text().replace(str(directory), ""))
+
+
 def save(path, data):
     """Write a compressed file."""
     check_anonymous(path.name, data)

@@ -10,6 +10,10 @@ from itertools import product
 from pathlib import Path
 from types import SimpleNamespace
 
+import pytest
+
+from callfs.cli.two_way.disk import DATABASE, Disk
+from callfs.cli.two_way.state import Database, State
 from callfs.client import Client
 from tests.acceptance.conftest import ROOMY_LIMITS
 from tests.releases.bucket import running_bucket
@@ -65,7 +69,7 @@ class Archive:
     def unpack(self, directory, *options):
         """Unpack the archive with these options of ``tar``, and return its ``clients.json``."""
         unpack(self.directory / f"{self.store}.tar.xz", directory, *options)
-        for file in directory.glob("node-*/root/uploads/*"):
+        for file in directory.glob("node-*/root/uploads/**/*"):
             file.touch()  # A tus upload expires by the age of its files.
         return json.loads((directory / "clients.json").read_text())
 
@@ -82,6 +86,31 @@ def archives(since):
     found = [Archive(3, store) for store in STORES]
     found += [Archive(*each) for each in product(numbers[3:], STORES, ("plain", "encrypted"))]
     return [archive for archive in found if archive.number >= since]
+
+
+def samples(since):
+    """Parametrize a test or a class with the directories of a format and all later ones. CI has the newest."""
+    numbers = sorted({archive.number for archive in archives(since)})
+    assert numbers, f"tests/data has no format {since}"
+    cases = [
+        pytest.param(DATA / f"format-{each}", id=f"format-{each}", marks=[pytest.mark.full] * (each < numbers[-1]))
+        for each in numbers
+    ]
+    return pytest.mark.parametrize("sample", cases, scope="class")
+
+
+def adopt_laptop(laptop):
+    """Let a two-way sync continue in an unpacked directory. Its state gets the identities of the new inodes."""
+    disk = Disk(str(laptop), uses_modes=True)
+    with closing(Database(str(laptop / DATABASE))) as database:
+        state = State(database, lambda: None)
+        inode = (laptop / DATABASE).stat().st_ino
+        state.settings.put("identity", str(inode))
+        state.settings.put(f"birth of {inode}", None)
+        for path, entry in list(state.base.items()):
+            if entry.identity and (status := disk.status(path)):
+                state.base.put(path, entry._replace(identity=disk.identify(path, status)))
+        state.commit()
 
 
 class Installation(ExitStack):

@@ -14,6 +14,9 @@ CENTURY_DAYS = 36_500
 CENTURY = CENTURY_DAYS * 86_400
 SHARE_UPLOADS = "share-uploads"
 """While this file is beside its configuration, a node creates tus uploads as a diskless one does."""
+STOP_SYNC_AT = "STOP_SYNC_AT"
+"""The variable that names a table. A two-way sync ends abruptly, with ``STOPPED``, once it has saved rows there."""
+STOPPED = 99
 
 _LIMITS = {
     "MAX_LINK_SECONDS": "callfs.model",
@@ -27,11 +30,12 @@ _LIMITS = {
 """The constants that no setting changes, and the modules that define them."""
 
 
-def run(*arguments, variables=None):
-    """Run a command of the release, which must succeed."""
+def run(*arguments, variables=None, status=0):
+    """Run a command of the release, check its exit status, and return its output."""
     command = [*COMMAND, *map(str, arguments)]
     done = forking.run(command, environment=forking.child_environment(variables or {}), timeout_seconds=120)
-    assert done.returncode == 0, done.stdout + done.stderr
+    assert done.returncode == status, done.stdout + done.stderr
+    return done.stdout
 
 
 def _loaded_modules():
@@ -60,6 +64,30 @@ def _share_uploads_while(switch):
     uploads.has_disk = property(lambda self: has_disk(self) and not switch.exists())
 
 
+def _stop_sync_at(table):
+    database = import_module("callfs.cli.two_way.state").Database
+    save = database.save
+
+    def save_and_stop(self, tables):
+        save(self, tables)
+        if tables.get(table):
+            os._exit(STOPPED)
+
+    database.save = save_and_stop
+    if table == "stale":  # Otherwise only the paths that change during every lookup remain there.
+        set_limit("callfs.cli.two_way.listing", "_MAX_FETCHES", 0)
+
+
+def _hide_host_name():
+    restic = import_module("callfs.offline.offsite.restic").Restic
+    run_restic = restic.run
+
+    def run_as_sample(self, command, *arguments, **options):
+        return run_restic(self, command, *["--host=sample"] * (command == "backup"), *arguments, **options)
+
+    restic.run = run_as_sample
+
+
 def _raise_limits():
     for limit, home in _LIMITS.items():
         set_limit(home, limit, CENTURY)
@@ -72,5 +100,10 @@ if __name__ == "__main__":
     if sys.argv[1] == "server":
         _raise_limits()
         _share_uploads_while(Path(sys.argv[-1]).with_name(SHARE_UPLOADS))
+        import_module("tests.releases.controls").install(Path(sys.argv[-1]))
+    elif STOP_SYNC_AT in os.environ:
+        _stop_sync_at(os.environ[STOP_SYNC_AT])
+    elif "--offsite" in sys.argv:
+        _hide_host_name()
     check_origin()
     runpy.run_module("callfs", run_name="__main__")

@@ -585,11 +585,92 @@ class Scenario:
         (laptop / "added.txt").write_bytes(b"only on the laptop")
         self.saved["cursor_with_epoch"] = self.alice.changes("/two-way", rescan=True).cursor
 
+    def add_child_quotas(self):
+        """Add a child quota, and two children with about 600 bytes each. One has its own limit."""
+        self.alice.mkdir("/customers")
+        self.admin.set_policy("/customers", child_quota={"bytes": 1000, "files": 10})
+        for name in ("usual", "raised"):
+            self.alice.write(f"/customers/{name}/a", self.content(f"/customers/{name}/a", 33))
+        self.admin.set_policy("/customers/raised", quota={"bytes": 2000})
+
+    def add_erased_path(self):
+        """Add the serial of an erasure, and an upload to the erased path that has begun afterward."""
+        self.alice.write("/erased/customer/file.txt", b"personal data")
+        assert self.admin.erase("/erased/customer").files == 1
+        upload = tus.begun(self.node.client(), 500, path="/erased/customer/later.bin")
+        ok(tus.add(self.node.client(), upload, 0, b"a" * 200))
+        self.saved["tus_after_erase"] = upload[upload.index("/v1/") :]
+
+    def add_later_policies(self):
+        """Add a history that was off for a while, a deleted file with a storage policy, and a tiering policy."""
+        self.alice.mkdir("/paused")
+        self.admin.set_policy("/paused", history={"keep": 0})
+        self.saved["while_paused"] = datetime.now(UTC).isoformat()
+        self.admin.set_policy("/paused", history={"keep": CENTURY})
+        self.alice.write("/archive/deleted.bin", b"archived" * 600)
+        self.alice.remove("/archive/deleted.bin")
+        self.alice.mkdir("/tiered")
+        self.admin.set_policy("/tiered", storage={"s3_after": 3650 * 86_400})
+
+    def add_supplanted_file(self):
+        """Add the version of a file over which its owner has moved Bob's file, as an editor does when it saves."""
+        self.alice.create_share("/supplanted", {"user:bob": "write"})
+        self.alice.write("/supplanted/report.txt", b"by Alice")
+        ok(self.node.client("bob").put("/supplanted/other.txt", self.content("/supplanted/report.txt")))
+        key = self.admin.create_key(user="alice", path="/supplanted")
+        self.saved["supplanting"] = {"key_id": key.id, "since": datetime.now(UTC).isoformat()}
+        with closing(http.Client(self.node.address, key.key)) as dav:
+            ok(
+                dav.request(
+                    "MOVE", "/dav/supplanted/other.txt", None, {"Destination": "/dav/supplanted/report.txt"}
+                )
+            )
+
+    def add_bucket_changes(self):
+        """Add an aborted upload, pruned directories, a changed version, and suspended versioning."""
+        s3, bucket = s3_client(self.node, "carol"), {"Bucket": "changed"}
+        s3.create_bucket(**bucket)
+        upload_id = s3.create_multipart_upload(**bucket, Key="aborted")["UploadId"]
+        s3.abort_multipart_upload(**bucket, Key="aborted", UploadId=upload_id)
+        keys = ("marker/", "marker/object")
+        for key in keys:
+            s3.put_object(**bucket, Key=key)
+        for key in keys:
+            s3.delete_object(**bucket, Key=key)
+        s3.put_bucket_versioning(**bucket, VersioningConfiguration={"Status": "Enabled"})
+        version = bucket | {"Key": "object"}
+        version["VersionId"] = s3.put_object(**version, Body=b"noncurrent")["VersionId"]
+        s3.put_bucket_versioning(**bucket, VersioningConfiguration={"Status": "Suspended"})
+        s3.put_object(**bucket, Key="object", Body=self.content("/changed/object"))
+        s3.put_object_tagging(**version, Tagging={"TagSet": [{"Key": "added", "Value": "later"}]})
+        names = ("get_bucket_versioning", "list_object_versions", "list_multipart_uploads")
+        self.s3_calls += [("get_object_tagging", version), *((name, bucket) for name in names)]
+
+    def add_ended_access(self):
+        """Add a used link, a revoked one, and a lock that was refreshed and released."""
+        self.put("/ended/file.txt")
+        dav = self.node.client()
+        used = ok(dav.link("/ended/file.txt", CENTURY)).json()["token"]
+        ok(self.node.client(None).request("GET", f"/download/{used}"))
+        revoked = self.alice.share("/ended/file.txt", seconds=CENTURY, max_uses=0)
+        self.alice.unshare(next(each.id for each in self.alice.links(path="/ended/file.txt") if not each.max_uses))
+        self.saved["links"] |= {"used": used, "revoked": revoked.token}
+        token = ok(dav.request("LOCK", "/dav/ended/file.txt", EXCLUSIVE_LOCK, XML))["Lock-Token"]
+        ok(dav.request("LOCK", "/dav/ended/file.txt", None, {"If": f"({token})"}))
+        ok(dav.request("UNLOCK", "/dav/ended/file.txt", None, {"Lock-Token": token}))
+
+    def add_finished_upload(self):
+        """Add the result of a tus upload."""
+        content = self.content("/uploads/finished.bin", 10)
+        upload = tus.begun(self.node.client(), len(content), path="/uploads/finished.bin")
+        ok(tus.add(self.node.client(), upload, 0, content))
+        self.saved["finished_tus"] = upload[upload.index("/v1/") :]
+
     def save_responses(self):
         """Save the responses that describe the store to an administrator."""
         eventually(lambda: self.admin.usage().accuracy == "current", within_seconds=60)
         targets = ["/v1/accounts", "/v1/groups", "/v1/links?all=true", "/v1/shared?user=dana", "/v1/policy/"]
-        targets += ["/v1/history/?recursive=true"]
+        targets += ["/v1/history/?recursive=true", "/v1/child-usage/customers"]
         for user in ("alice", "dana", "erin", "frank", "grace", "heidi", "zoe"):
             targets += [f"/v1/keys?user={user}", f"/v1/users/{user}/login", f"/v1/users/{user}/usage"]
         for entry in self.admin.list("/"):

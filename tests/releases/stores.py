@@ -1,14 +1,11 @@
-"""Runs the scenario on every metadata store. ``__main__.py`` starts this module in the extracted release."""
+"""Runs the scenario on every metadata store."""
 
 import json
 import secrets
 import shutil
-import sys
 import tempfile
-import threading
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing
 from datetime import UTC, datetime
-from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -17,19 +14,14 @@ import msgspec
 from callfs.cli.setup.recovery_file import RecoveryFile
 from callfs.encryption.keys import Key
 from callfs.offline import saved_settings
-from tests.acceptance.conftest import ROOMY_LIMITS
 from tests.releases.bucket import running_bucket
-from tests.releases.dumps import check_anonymous, dump_files, dump_postgres, dump_redis, save
-from tests.releases.launcher import CENTURY, COMMAND, check_origin, run
-from tests.releases.names import all_names
+from tests.releases.dumps import dump_files, dump_postgres, dump_redis, remove_own_path, save
+from tests.releases.launcher import run
+from tests.releases.nodes import SETTINGS, Nodes, RaftNodes, rejecting_server
 from tests.releases.scenario import Scenario
-from tests.support.cluster import Cluster
-from tests.support.daemon import Daemon, merged
-from tests.support.ports import free_port
+from tests.support.daemon import merged
 from tests.support.postgres import running
-from tests.support.raftcluster import RaftCluster
 from tests.support.redis import RedisServer
-from tests.support.s3_api import s3_settings
 from tests.support.waiting import eventually
 
 ARCHIVED = (
@@ -42,34 +34,6 @@ ARCHIVED = (
     "*.json*",
     "encryption.keys",
 )
-NETWORK = "127.3.0"
-"""The stores remember addresses. No test listens on these, so a restored node reaches no other daemon."""
-SETTINGS = {
-    "auth": {"stored_users": True, "root_user": "keeper", "root_password": "password-of-the-root-user"},
-    "backend": {"inline_max_size": "64B", "s3_labels": True},
-    "erasure": {"enabled": True, "data_shards": 2, "parity_shards": 1, "chunk_size": "4KiB"},
-    "limits": ROOMY_LIMITS | {"max_retention": CENTURY},
-    "metadata_store": {"initial_keep": CENTURY},
-    "sftp": {},
-    "webhooks": {"allowed_networks": [f"{NETWORK}.9"]},
-}
-
-
-class Nodes(Cluster):
-    """A cluster of the release's daemons."""
-
-    def _daemon(self, number, folder, settings):
-        host, launcher = f"{NETWORK}.{number}", (*COMMAND, "server")
-        node = Daemon(folder, s3_settings(settings, host), host=host, launcher=launcher)
-        node.write_config({"server": {"external_url": node.origin}})
-        return node
-
-
-class RaftNodes(Nodes, RaftCluster):
-    """The same with Raft."""
-
-    def _free_address(self, number):
-        return f"{NETWORK}.{number}:{free_port()}"
 
 
 def compact_logs(cluster, scenario):
@@ -86,22 +50,6 @@ def compact_logs(cluster, scenario):
         node.write_config({"raft": {"snapshot_threshold": 100_000, "snapshot_interval": "24h"}})
     shutil.copytree(second.folder / "raft/state", second.folder / "earlier-state")
     cluster.whole()
-
-
-@contextmanager
-def rejecting_server():
-    """Yield the address of a server that answers every request with 501."""
-
-    class Handler(BaseHTTPRequestHandler):
-        def log_message(self, *_):
-            pass
-
-    with HTTPServer((f"{NETWORK}.9", 0), Handler) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        try:
-            yield f"{NETWORK}.9:{server.server_port}"
-        finally:
-            server.shutdown()
 
 
 def back_up(cluster, directory, *options, node_options=()):
@@ -160,6 +108,13 @@ def fill(cluster, scenario, directory, is_encrypted):
     scenario.add_undone_changes()
     scenario.add_stranded_file()
     scenario.add_two_way_sync(directory / "laptop")
+    scenario.add_child_quotas()
+    scenario.add_erased_path()
+    scenario.add_later_policies()
+    scenario.add_supplanted_file()
+    scenario.add_bucket_changes()
+    scenario.add_ended_access()
+    scenario.add_finished_upload()
     scenario.save_responses()
     if not others and not is_encrypted:
         add_recovery_file(scenario.node, directory / "recovery.json")
@@ -196,8 +151,7 @@ def record_store(output, kind, nodes, **store):
             cluster.start()
             fill(cluster, Scenario(cluster.nodes[0], f"http://{address}"), directory, output.name == "encrypted")
         bucket.save(directory / "bucket.json")
-        for record in directory.glob("node-*/root/*backup*"):  # These name the last backup by its absolute path.
-            record.write_text(record.read_text().replace(str(directory), ""))
+        remove_own_path(directory)
         if kind == "raft":
             # A power failure has this effect: the log is durable, but the state only as of its last checkpoint.
             shutil.rmtree(directory / "node-2/raft/state")
@@ -220,18 +174,3 @@ def record_stores(output):
         save(output / "redis.json.xz", dump_redis(redis))
     finally:
         redis.stop()
-
-
-def main(output):
-    """Write the names and the stores to a new directory."""
-    check_origin()
-    output.mkdir()
-    names = json.dumps(all_names(), indent=1).encode() + b"\n"
-    check_anonymous("names.json", names)
-    (output / "names.json").write_bytes(names)
-    record_stores(output / "plain")
-    record_stores(output / "encrypted")
-
-
-if __name__ == "__main__":
-    main(Path(sys.argv[1]))
