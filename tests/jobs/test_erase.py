@@ -13,7 +13,7 @@ from callfs.fs.uploads.plan import PARTIAL, Part, UploadPlan
 from callfs.jobs.backup_lease import renew_lease
 from callfs.jobs.erase.operation import RESPONSE_SECONDS, Eraser, Obstacle
 from callfs.jobs.erase.orders import INTERVAL_SECONDS, EraseOrders, issue_orders
-from callfs.jobs.erase.read_caches import EXPIRY_SECONDS, TEMPORARY_EXPIRY_SECONDS, CacheTracker
+from callfs.jobs.erase.read_caches import EXPIRY_SECONDS, TEMPORARY_EXPIRY_SECONDS, CacheTracker, nodes_with_caches
 from callfs.jobs.redundancy.drain import forget_instance
 from callfs.metadata.commands import ForgetInstance, RegisterInstance, Remove, WriteRecords
 from callfs.metadata.erase_orders import ERASE_ORDERS
@@ -130,6 +130,13 @@ class TestErase(EngineCase):
             assert await self.pending_nodes() == nodes
         await self.advance(INTERVAL_SECONDS)
         assert await ERASE_ORDERS.read_page(self.store) == []
+
+    async def test_a_clock_that_jumps_ahead_forgets_no_cache(self):
+        await self.start_with_cache("machine")
+        before = self.now()
+        await self.advance(EXPIRY_SECONDS + 1)
+        assert await nodes_with_caches(replace(self.context, lower_bound=lambda: before)) == {"machine"}
+        assert await nodes_with_caches(self.context) == set()
 
     async def test_a_node_that_leaves_no_cached_content_is_not_pending(self):
         for name, is_empty in (("empty", True), ("full", False)):

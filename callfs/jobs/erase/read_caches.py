@@ -37,9 +37,11 @@ async def nodes_with_caches(context: StorageContext) -> set[str]:
     nodes = set()
     async for record in READ_CACHES.read_all(context.metadata):
         seconds = TEMPORARY_EXPIRY_SECONDS if record.value.is_temporary else EXPIRY_SECONDS
-        if context.now() - record.value.seen_at > microseconds(seconds):
+        if context.earliest() - record.value.seen_at > microseconds(seconds):
             with suppress(Conflict):  # the node has returned
                 await _write(context, record.delete())
+                text = "the node {node} counts as removed, so callfs erase no longer reports its read cache"
+                _log.warn(text, event="s3_cache_forgotten", node=record.name)
                 continue
         nodes.add(record.name)
     return nodes
