@@ -377,6 +377,12 @@ def test_offline_operations_do_not_print() -> None:
     assert not [module for module in offline if "click" in imports(module) or "print" in impurities(module)]
 
 
+def test_one_module_decides_which_cas_clients_accept() -> None:
+    """The standard library's default depends on the version of Python."""
+    found = [module for module, path in MODULES.items() if "create_default_context(" in path.read_text()]
+    assert found == ["callfs.runtime.tls_client"]
+
+
 def test_rules_name_folders_that_exist() -> None:
     """Every name in the tables above is a folder or a module."""
     named = {name for row in LEVELS for name in row if "." not in name and name != "callfs"} | set(PURE)

@@ -9,7 +9,6 @@ import json
 import os
 import pwd
 import socket
-import ssl
 import subprocess  # nosec B404
 import time
 import urllib.request
@@ -30,6 +29,7 @@ from callfs.daemon.tls.server_tls import Credentials, UnusableCertificate
 from callfs.offline.generation import UNFINISHED, generations, newest_by_store
 from callfs.offline.reporting import CommandFailed
 from callfs.runtime.disk_check import DiskNotMounted, require_disk
+from callfs.runtime.tls_client import client_context
 
 _CA_TIMEOUT_SECONDS = 30
 _MAX_DIRECTORY_BYTES = 65_536
@@ -217,7 +217,7 @@ def fetch_terms(directory_url: str, ca_file: Path | None) -> str | None:
 
     :raises CommandFailed: the CA is not available.
     """
-    tls = ssl.create_default_context() if ca_file is None else trusting(str(ca_file))
+    tls = client_context() if ca_file is None else trusting(str(ca_file))
     try:
         with urllib.request.urlopen(directory_url, timeout=_CA_TIMEOUT_SECONDS, context=tls) as response:  # noqa: S310  # nosec B310
             directory = json.loads(response.read(_MAX_DIRECTORY_BYTES))
