@@ -22,6 +22,7 @@ from callfs.jobs.read_cache import INTERVAL_SECONDS
 from callfs.jobs.redundancy.scrubber import RECHECK_SECONDS
 from callfs.jobs.redundancy.status import read_status
 from callfs.metadata.storage.stored import damaged_ids
+from callfs.storage.context import ENCRYPTION_CACHE_SECONDS
 from tests.model.caches import MAX_CAPACITY_BYTES
 from tests.model.clients import MAX_DELAY_SECONDS
 from tests.model.oracle import UNREADABLE, holder_of, intact_data, key_of, pieces_of
@@ -316,6 +317,7 @@ class CacheSteps:
         inode, node = await self._new_file("/cached/plain", 20_001), self._node()
         await self._fill(node, [inode])
         await self._encryption.change_key()
+        await self._cluster.scheduler.wait(ENCRYPTION_CACHE_SECONDS)  # as the command does
         encrypted = await self._new_file("/cached/encrypted", 20_001)
         await self._fill(node, [encrypted])
         await self.check_removal()
