@@ -73,8 +73,11 @@ def load(
     if in_file is not None:
         rejected = {problem.key for problem in problems}
         found = [*rule_problems(config), *unsupported_options(config, sources), *_missing_files(config)]
+        given_values = {**in_file, **environment.values}
         problems += [
-            _with_source(problem, sources) for problem in found if not _is_consequence(problem.key, rejected)
+            _with_doubts(_with_source(problem, sources), given_values, rejected)
+            for problem in found
+            if not _is_consequence(problem.key, rejected)
         ]
     if problems:
         given = {*environment.values, *environment.entries}
@@ -104,6 +107,12 @@ def _doubts(values: Mapping[str, RawValue]) -> Iterator[str]:
         text = raw.value.text if isinstance(raw.value, RawText) else str(raw.value)
         if doubt := VALUE_TYPES[key].doubt(text, attrgetter(key)(defaults)):
             yield f"{key}: {doubt}"
+
+
+def _with_doubts(problem: Problem, values: Mapping[str, RawValue], rejected: set[str]) -> Problem:
+    """Add the warnings about the settings that a problem names, because a missing unit is then the likely cause."""
+    named = {key: raw for key, raw in values.items() if key in str(problem) and key not in rejected}
+    return replace(problem, message="; ".join([problem.message, *_doubts(named)]))
 
 
 def check_short_names(environ: Mapping[str, str], cwd: Path) -> None:

@@ -83,7 +83,8 @@ def doubt_about_duration(text: str, is_long: bool, usual_seconds: float = 0) -> 
 def _likely_unit(number: float, is_long: bool, usual_seconds: float) -> str | None:
     """Return the unit that an implausible number of seconds probably lacks, followed by its name."""
     if is_long:
-        return "d for days" if 0 < number <= _MAX_COUNT else None
+        unit = "h for hours" if 0 < usual_seconds <= 2 * 86400 else "d for days"
+        return unit if 0 < number <= _MAX_COUNT else None
     if usual_seconds < _SHORT_SECONDS:
         # For a timeout of 30 s, 3600 is plausible, but 30000 is not.
         return "ms for milliseconds" if 0 < 500 * usual_seconds <= number else None

@@ -481,6 +481,12 @@ def test_every_duration_doubts_a_number_in_its_customary_unit(key):
     assert not any(doubts_about(key, each) for each in (0, default, usual / 2, usual * 10))
 
 
+def test_a_missing_unit_is_named_as_the_cause_of_a_conflict(folder):
+    with pytest.raises(ConfigurationError, match=r"must not exceed.*limits\.max_retention: 30 means seconds"):
+        folder.load("{limits: {max_retention: 30}, metadata_store: {initial_keep: 7d}}")
+    assert "write 48h for hours" in doubts_about("integrity.max_backup_age", 48)[0]
+
+
 def test_sizes_as_people_type_them(folder):
     bucket = "s3_bucket_name: files, s3_access_key: id, s3_secret_key: key"
     loaded = folder.load(f"{{limits: {{memory: 512Mi}}, backend: {{tier_below_free: 20, {bucket}}}}}")
