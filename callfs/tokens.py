@@ -68,6 +68,8 @@ class TokenLimits(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
             if self.allows(op, path):
                 return
         covered = f"the contents of {self.path}"
+        if "list" in ops and paths.subtree_start(path) == self.path:
+            ops = ("list",)  # no other operation applies to the token's own directory
         if not self.path.endswith("/"):
             covered = f"the single file {self.path}"
             if path != self.path or "list" in ops:

@@ -64,6 +64,7 @@ def test_readme(new_machine):
     url = machine.run(block("README", "--signing")).split()[-1]
     machine.run(f"curl -fsS -X PUT -d hello {url}hello.txt")
     assert machine.client(key).request("GET", "/v1/files/eve/hello.txt").body == b"hello"
+    assert "needs list on /eve," in machine.run(f"curl -sS {url}")
     for refused in (f"{url}hello.txt", url.replace("/eve/", "/bob/hello.txt")):
         assert machine.attempt(f"curl -fsS -X PUT -d other {refused}")
     assert '"openapi"' in machine.run(block("routes", "curl") + "cat openapi.json")
