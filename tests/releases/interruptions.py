@@ -274,6 +274,7 @@ def _record_raft(output):
         work.add_encryption_of_old_content(directory / "encryption.keys")
         work.add_orphan("/orphan.bin")
         work.controls.run("sweep_localfs", "sweep_localfs")
+        work.run_until("PurgeLinks", "links")
         add_laptops(work, directory / "laptops")
         work.add_quota_history()
         work.add_takeovers()
@@ -303,6 +304,8 @@ def _record_postgres(output, postgres):
         node, second = cluster.nodes
         work = Work(node, stack)
         node.start()
+        for job in ("lineages", "staging_s3"):
+            work.run_until(f"job/progress/{job}", job)
         work.add_finished_upload_in_the_bucket()
         work.run_until("job/progress/notifications", "status", "notifications")
         work.run("backup", "--include-s3", directory / "backups")
