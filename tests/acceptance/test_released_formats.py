@@ -15,7 +15,6 @@ import threading
 from contextlib import closing
 from dataclasses import replace
 from datetime import datetime
-from functools import cache
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import msgspec
@@ -29,8 +28,6 @@ from PIL import Image
 
 from callfs.backends.s3.labels import parse_label
 from callfs.cli.setup import recovery_file
-from callfs.cli.two_way.disk import DATABASE
-from callfs.cli.two_way.state import Database, State
 from callfs.client import (
     AuthenticationFailed,
     Client,
@@ -47,16 +44,17 @@ from callfs.model import Inode
 from callfs.offline.saved_settings import read_recovery_key, read_settings
 from callfs.storage.content.stored_crc import crc_of, matches_crc
 from tests.acceptance.conftest import shown_on_failure
-from tests.releases.installation import STORES, Installation, archives, run, sha256
+from tests.releases.installation import STORES, Installation, adopt_laptop, archives, run, sha256
 from tests.support import sftp, tokens, tus
 from tests.support.daemon import callfs
 from tests.support.following import Following, local_snapshot, log_in, remote_snapshot, without_attributes
-from tests.support.pairwise import pairwise
+from tests.support.releases import REVISIONS
 from tests.support.s3_api import refused, s3_client
 from tests.support.waiting import eventually
 
 NEWEST = max(archive.number for archive in archives(3))
-ORIGINS = ("store", "export", "backup")
+PREVIOUS = int(list(REVISIONS)[-1].split(".")[1])
+"""The format of the previous release. It is the newest one, except while a release is being made."""
 
 FALSE_ALARM = "survive 1 needs 2 zones and the cluster has 1; the target is 0 until you add nodes"
 """Release 0.3.0 gave this warning on every single node, although nobody had chosen the policy."""
@@ -67,15 +65,18 @@ def formats(since, stores, later=(), in_ci=()):
     Parametrize a test with the archives of a format and all later ones. Only SQLite is in the core tier.
 
     :param later: the variants that run one tier later: SQLite in the system tier, and the others in the full tier.
-    :param in_ci: the stores on which CI still checks a format that is not the newest, in the system tier and in one
-        variant.
+    :param in_ci: the stores on which CI still checks the oldest format and the previous one, in the system tier and
+        in one variant.
     """
     cases = []
     for archive in archives(since):
         if archive.store in stores:
             marks = {"sqlite": [], "raft": ["slow"]}.get(archive.store, [archive.store])
             if archive.number < NEWEST:
-                marks.append("slow" if archive.store in in_ci and archive.variant != "plain" else "full")
+                is_in_ci = (
+                    archive.store in in_ci and archive.variant != "plain" and archive.number in (since, NEWEST - 1)
+                )
+                marks.append("slow" if is_in_ci else "full")
             elif archive.variant in later:
                 marks.append("full" if marks else "slow")
             cases.append(
@@ -85,20 +86,21 @@ def formats(since, stores, later=(), in_ci=()):
     return pytest.mark.parametrize("archive", cases, scope="class")
 
 
-@cache
-def origins_in_ci():
-    """
-    Return the combinations of format, store, encryption and origin that CI runs.
+IN_CI = {
+    *((PREVIOUS, store, True, "store") for store in STORES),
+    (NEWEST, "sqlite", False, "store"),
+    (NEWEST, "sqlite", True, "export"),
+    (NEWEST, "sqlite", True, "backup"),
+    (3, "raft", False, "store"),
+    (4, "sqlite", True, "backup"),
+    *((number, "sqlite", True, "store") for number in range(5, NEWEST + 1)),
+}
+"""
+The combinations of format, store, encryption and origin that CI runs.
 
-    They are a pairwise selection. It always includes the newest export and backups, and the upgrades in place from
-    the last two formats, where each store has its own migration.
-    """
-    cases = [(it.number, it.store, it.is_encrypted, origin) for it in archives(3) for origin in ORIGINS]
-    required = [(3, "sqlite", False, "store"), (3, "raft", False, "store"), (4, "sqlite", True, "backup")]
-    required += [(number, store, True, "store") for number in (NEWEST - 1, NEWEST) for store in STORES]
-    required += [(NEWEST, "sqlite", False, "store"), (NEWEST, "sqlite", True, "export")]
-    required += [(NEWEST, store, True, "backup") for store in ("sqlite", "raft")]
-    return pairwise(cases, required)
+They have the upgrades in place from the previous release, where each store has its own migration, and the newest
+export and backup. Each other format keeps at least one.
+"""
 
 
 def installations(since, until=NEWEST):
@@ -106,7 +108,7 @@ def installations(since, until=NEWEST):
 
     def case(archive, origin):
         marks = [archive.store] if archive.store in ("postgres", "redis") else []
-        if (archive.number, archive.store, archive.is_encrypted, origin) not in origins_in_ci():
+        if (archive.number, archive.store, archive.is_encrypted, origin) not in IN_CI:
             marks.append("full")
         elif (archive.number, archive.store, origin) != (NEWEST, "sqlite", "store"):
             marks.append("slow")
@@ -679,11 +681,7 @@ class PreservedSinceFormat6(PreservedSinceFormat5):
             dict.fromkeys(("XDG_CONFIG_HOME", "XDG_STATE_HOME"), str(tmp_path)),
         )
         log_in(variables, main=(old.node.origin, old.node.keys["alice"]))
-        with closing(Database(str(laptop / DATABASE))) as database:
-            state = State(database, lambda: None)
-            # The sync would otherwise stop, because its state has been copied.
-            state.settings.put("identity", str((laptop / DATABASE).stat().st_ino))
-            state.commit()
+        adopt_laptop(laptop)
         done = callfs("sync", "--two-way", str(laptop), "main:/two-way", environment=variables)
         local = {path.name: path.read_bytes() for path in laptop.iterdir() if path.is_file()}
         both = {"kept.txt": b"/two-way/kept.txt", "added.txt": b"only on the laptop"}
@@ -721,8 +719,9 @@ class PreservedWithDisksSinceFormat6(PreservedSinceFormat6, PreservedWithDisks):
         assert old.admin.read("/chunks/unfinished") == b"a" * 8 + b"b" * 8
 
 
-@installations(since=6)
-class TestStore(PreservedWithDisksSinceFormat6, PreservedInPlaceSinceFormat5):
+class PreservedInPlaceSinceFormat6(PreservedWithDisksSinceFormat6, PreservedInPlaceSinceFormat5):
+    """The promises for the data that 0.6.0 introduced, and that only the original store has."""
+
     def test_cursor_with_an_epoch(self, old):
         old.admin.write("/two-way/later.txt", b"")
         cursor = old.saved["cursor_with_epoch"]
@@ -731,13 +730,83 @@ class TestStore(PreservedWithDisksSinceFormat6, PreservedInPlaceSinceFormat5):
         assert "/two-way/later.txt" in [change.path for change in changes]
 
 
-@installations(since=6)
-class TestExport(PreservedWithDisksSinceFormat6, SyncSourceRestored):
+@installations(since=6, until=6)
+class TestFormat6Store(PreservedInPlaceSinceFormat6):
+    pass
+
+
+@installations(since=6, until=6)
+class TestFormat6Export(PreservedWithDisksSinceFormat6, SyncSourceRestored):
     origin = "export"
 
 
-@installations(since=6)
-class TestBackup(PreservedSinceFormat6, SyncSourceRestored):
+@installations(since=6, until=6)
+class TestFormat6Backup(PreservedSinceFormat6, SyncSourceRestored):
+    origin = "backup"
+
+
+class PreservedSinceFormat7(PreservedSinceFormat6):
+    """The promises for the data that the sample of 0.7.0 introduced."""
+
+    def test_child_quotas(self, old):
+        """A child may have 1,000 bytes, unless it has its own limit. Both have used about 600."""
+        alice = old.client("alice")
+        for child, too_much, fitting in (("usual", 500, 300), ("raised", 1500, 1300), ("new", 1001, 1000)):
+            with pytest.raises(QuotaExceeded):
+                alice.write(f"/customers/{child}/b", bytes(too_much))
+            assert alice.write(f"/customers/{child}/b", bytes(fitting)).created
+
+    def test_paused_history(self, old):
+        rollback = old.admin.rollback("/paused", datetime.fromisoformat(old.saved["while_paused"]))
+        assert any("does not reach back" in each for each in rollback.warnings)
+
+    def test_deleted_file_with_a_storage_policy(self, old):
+        old.admin.restore("/archive/deleted.bin")
+        assert old.admin.read("/archive/deleted.bin") == b"archived" * 600
+
+    def test_supplanted_file(self, old):
+        """The rollback of the move returns both files."""
+        moved = old.saved["supplanting"]
+        since = datetime.fromisoformat(moved["since"])
+        assert old.admin.rollback("/supplanted", since, key_id=moved["key_id"]).is_complete
+        assert contents(old, "/supplanted") == {"report.txt": b"by Alice", "other.txt": b"/supplanted/report.txt"}
+
+    def test_suspended_versioning(self, old):
+        old.s3.put_object(Bucket="changed", Key="object", Body=b"replaces the null version")
+        assert len(old.s3.list_object_versions(Bucket="changed")["Versions"]) == 2
+
+    def test_ended_access(self, old):
+        links = [f"/download/{old.saved['links'][name]}" for name in ("used", "revoked")]
+        assert [old.http(None).request("GET", link).status for link in links] == [410, 404]
+        assert old.http("alice").put("/ended/file.txt").status == 200
+
+
+class PreservedWithDisksSinceFormat7(PreservedSinceFormat7, PreservedWithDisksSinceFormat6):
+    """The promises for the data that the sample of 0.7.0 introduced, and that need the data directories."""
+
+    def test_finished_upload(self, old):
+        assert tus.offset_of(old.http("alice"), old.saved["finished_tus"]) == len(b"/uploads/finished.bin" * 10)
+
+    def test_erasing_again(self, old):
+        """The new order's serial exceeds the one that the release's upload has noted."""
+        alice, upload = old.http("alice"), old.saved["tus_after_erase"]
+        assert tus.offset_of(alice, upload) == 200
+        old.admin.erase("/erased/customer")
+        assert tus.look(alice, upload).status == 404
+
+
+@installations(since=7)
+class TestStore(PreservedWithDisksSinceFormat7, PreservedInPlaceSinceFormat6):
+    pass
+
+
+@installations(since=7)
+class TestExport(PreservedWithDisksSinceFormat7, SyncSourceRestored):
+    origin = "export"
+
+
+@installations(since=7)
+class TestBackup(PreservedSinceFormat7, SyncSourceRestored):
     origin = "backup"
 
 

@@ -1,0 +1,69 @@
+"""The newest sample has every kind of data, and today's types read all values that the releases' types allowed."""
+
+import enum
+import json
+from typing import NamedTuple
+
+import msgspec
+import pytest
+
+from callfs.offline.offsite.snapshots import parse_snapshots, tags_for
+from tests.releases import census, schemas
+from tests.releases.installation import DATA, archives
+from tests.support.archives import unpack
+
+UNRELEASED = set()
+"""The kinds that are newer than the newest sample. Add a step that stores one before you list it here."""
+
+
+def test_the_newest_sample_has_every_kind():
+    newest = max(archive.number for archive in archives(3))
+    assert census.missing_from(DATA / f"format-{newest}") == UNRELEASED
+
+
+@pytest.mark.parametrize("file", sorted(DATA.glob("*/schemas.json")), ids=lambda file: file.parent.name)
+def test_stored_types_stay_compatible(file):
+    assert schemas.incompatibilities(json.loads(file.read_text()), schemas.describe(census.stored_types())) == []
+
+
+@pytest.mark.parametrize("archive", sorted(DATA.glob("*/backup-lines.tar.xz")), ids=lambda file: file.parent.name)
+def test_every_tag_of_a_snapshot_is_understood(archive, tmp_path):
+    unpack(archive, tmp_path)
+    listing = (tmp_path / "snapshots.json").read_text()
+    understood = {each.id: set(tags_for(each)) for each in parse_snapshots(listing)}
+    assert {each["id"]: set(each["tags"]) - understood[each["id"]] for each in json.loads(listing)} == {
+        name: set() for name in understood
+    }
+
+
+def struct(*fields, **options):
+    return msgspec.defstruct("Stored", fields, **options)
+
+
+class Pair(NamedTuple):
+    first: int
+    second: int
+
+
+ONE_COLOR, TWO_COLORS = enum.IntEnum("Color", "RED"), enum.IntEnum("Color", "RED GREEN")
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "problem"),
+    [
+        (struct(("a", int)), struct(("a", int | None), ("b", int, 0)), None),
+        (struct(("a", int), ("b", int)), struct(("b", int), ("a", int)), None),
+        (ONE_COLOR, TWO_COLORS, None),
+        (TWO_COLORS, ONE_COLOR, "no longer allows 2"),
+        (int | None, int, "was ['none']"),
+        (list[struct(("a", int, 0))], list[struct(("b", int, 0))], "a is gone"),
+        (struct(("a", int, 0)), struct(("a", int, 1)), "another default"),
+        (struct(("a", int, 0)), struct(("a", int)), "another default"),
+        (struct(), struct(("a", int)), "new and required"),
+        (struct(tag="put"), struct(tag="set"), "another tag"),
+        (Pair, struct(("second", int), ("first", int), array_like=True), "other positions"),
+    ],
+)
+def test_incompatible_changes_are_found(old, new, problem):
+    found = schemas.incompatibilities(*(schemas.describe({"record": each}) for each in (old, new)))
+    assert [problem in each for each in found] == [True] * bool(problem)
