@@ -107,7 +107,9 @@ class TestConfigOption:
         assert status == 2
         assert f"no such file ({terminal.folder}/nope.yaml)" in err
 
-    @pytest.mark.parametrize("command", [name for name in COMMANDS if name not in ("serve", "completion")])
+    @pytest.mark.parametrize(
+        "command", [name for name in COMMANDS if name not in ("serve", "completion", "version")]
+    )
     def test_every_command(self, command: str) -> None:
         """Every command that reads a configuration of the caller's choice takes the option after its name."""
         found = main.get_command(click.Context(main), command)
