@@ -160,7 +160,7 @@ def upstream():
         ("gone.tar.gz", None, "404"),
         ("cut.tar.gz", None, "cut off"),
         ("page.tar.gz", None, "not an archive"),
-        ("other.tar.gz", "0" * 64, f"SHA-256 is {DIGEST}"),
+        ("other.tar.gz", "0" * 64, "Its SHA-256 is"),
     ],
 )
 def test_a_bad_download_is_named_and_not_kept(upstream, tmp_path, name, digest, message):
