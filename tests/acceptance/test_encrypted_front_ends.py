@@ -257,6 +257,7 @@ def test_the_thumbnail_cache_is_deleted_when_the_key_changes(start_daemon, tmp_p
     enable(tmp_path / "saved.keys", node)
     assert list(node.root.glob(f"{THUMBNAIL_CACHE}*")) == []
     assert client.get("/picture.jpg", "thumbnail=160").body == thumbnail
+    assert client.get("/picture.jpg", "thumbnail=320").status == 200  # the other size can come from memory
     node.restart()
     assert cache.exists()
 
