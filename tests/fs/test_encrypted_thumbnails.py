@@ -31,7 +31,7 @@ def test_sources_are_hidden_and_survive_a_restart(tmp_path):
     with opened(tmp_path, KEYS[0]) as cache:
         cache.put(NAME, VALUE, b"eve's file")
         cache.put("other", VALUE, b"bob's file")
-        assert files_with(b"eve's", tmp_path) == []
+        assert files_with(b"eve's file", tmp_path) == []
     with opened(tmp_path, KEYS[0]) as cache:
         cache.remove([name for name, source in cache.sources("", 10) if source == b"eve's file"])
         assert (cache.get(NAME), cache.get("other")) == (None, VALUE)

@@ -58,6 +58,8 @@ def enable(saved_copy, *nodes, options=()):
 
 def holds(data, needle):
     """Return whether data has a byte string, as it is, in hex, or in base64 at any alignment."""
+    # A shorter needle has a base64 form of four characters, which megabytes of ciphertext contain by chance.
+    assert len(needle) >= 8, f"{needle!r} is too short to search for"
     aligned = (needle[skip:] for skip in range(3))
     forms = [needle, needle.hex().encode(), *(b64encode(each[: len(each) // 3 * 3]) for each in aligned)]
     return any(form in data for form in forms)

@@ -75,7 +75,7 @@ def test_a_missing_key_is_not_damage(tree):
 def test_a_blob_keeps_its_content_label_and_time_through_a_backup_in_constant_memory(tree, tmp_path):
     blob = add(tree, PLAIN_ID, b"secret content" * 1_000_000)
     with open(tree.path(PLAIN_ID)) as file:
-        write_label(file.fileno(), PLAIN_ID, tree.keys, WrittenFile("/secret", "alice", 5), blob.sha256)
+        write_label(file.fileno(), PLAIN_ID, tree.keys, WrittenFile("/secret-name", "alice", 5), blob.sha256)
     os.utime(tree.path(PLAIN_ID), (7, 7))
     backup, restored = BlobTree(tmp_path / "backup", tree.keys, 2), BlobTree(tmp_path / "restored", tree.keys)
     tracemalloc.start()
@@ -86,8 +86,9 @@ def test_a_blob_keeps_its_content_label_and_time_through_a_backup_in_constant_me
     finally:
         tracemalloc.stop()
     assert list(backup.names()) == [with_key_number(PLAIN_ID, 2)]
-    assert files_with(b"secret", backup.directory) == files_with(blob.sha256, backup.directory) == []
-    assert read_label(restored.location(PLAIN_ID)) == Label("/secret", "alice", blob.sha256, 5)
+    for needle in (b"secret content", b"secret-name", blob.sha256):
+        assert files_with(needle, backup.directory) == []
+    assert read_label(restored.location(PLAIN_ID)) == Label("/secret-name", "alice", blob.sha256, 5)
     assert restored.path(PLAIN_ID).stat().st_mtime == 7
 
 
