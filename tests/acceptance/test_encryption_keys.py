@@ -9,6 +9,7 @@ from contextlib import closing
 
 import pytest
 
+from callfs.metadata.redis.records import LATEST_FORMAT
 from tests.backends.s3.support import new_prefix
 from tests.support.daemon import callfs
 from tests.support.encryption import enable, encryption, files_with, install_keys, keygen
@@ -200,5 +201,6 @@ def test_the_last_release_refuses_an_encrypted_store(start_daemon, small_files, 
             result = subprocess.run(arguments, cwd=code, capture_output=True, text=True, timeout=30, check=False)
             text = result.stdout + result.stderr
             assert result.returncode == 1, text
-            assert any(each in text for each in ("layout version 2", "newer CallFS", "has format '7'")), text
+            refusals = ("layout version 2", "newer CallFS", f"has format '{LATEST_FORMAT}'")
+            assert any(each in text for each in refusals), text
     assert node.blobs() == blobs
