@@ -26,6 +26,12 @@ def _cases():
         yield pytest.param(name, transport, marks=marks)
 
 
+def _unchanged_uploads(daemon, path):
+    """Count the uploads of the old content. davfs2 makes one if its timer expires in the middle of a save."""
+    fields = {"method": "PUT", "route": "/dav/{path}", "path": path, "bytes_in": len(OLD), "status": 204}
+    return sum(fields.items() <= event.items() for event in daemon.events())
+
+
 @pytest.fixture(scope="module")
 def daemon(tmp_path_factory):
     with closing(Daemon(tmp_path_factory.mktemp("programs"), server_settings())) as daemon:
@@ -72,4 +78,4 @@ def test_a_document_keeps_its_readers_owner_link_and_versions(daemon, admin, nam
     # Unlike trash items at the same name, versions follow a rename.
     admin.move(path, f"{directory}/renamed.txt")
     versions = [item.entry.size for item in admin.history(f"{directory}/renamed.txt") if item.entry.size]
-    assert versions == (earlier if has_backup else [len(OLD), *earlier])
+    assert versions == [len(OLD)] * (_unchanged_uploads(daemon, workstation.document) + (not has_backup)) + earlier
