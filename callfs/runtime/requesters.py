@@ -128,11 +128,14 @@ class Requester:
         return self._waited_seconds + running_seconds > PATIENCE_SECONDS
 
     @property
+    def has_left(self) -> bool:
+        """Whether the client has closed or half-closed its connection before the response."""
+        return not self.is_answered and (self.caller is None or self.caller.has_left())
+
+    @property
     def is_abandoned(self) -> bool:
         """Whether the request has waited for long, and its client has left."""
-        if self.is_answered or not self.has_waited_long:
-            return False
-        return self.caller is None or self.caller.has_left()
+        return self.has_waited_long and self.has_left
 
     def note_long_wait(self) -> None:
         """Record that the request has waited for long in another process."""

@@ -1,10 +1,12 @@
 """A change that waits for a lock ends with its client, although it is shielded."""
 
-from twisted.internet.defer import CancelledError
+from twisted.internet.defer import CancelledError, Deferred
 
-from callfs.model import NO_PRECONDITIONS
+from callfs.errors import PreconditionFailed, ServerBusy
+from callfs.model import NO_PRECONDITIONS, Preconditions
 from callfs.runtime.requesters import ClientLeft
-from tests.support.engine import ALICE, EngineCase
+from callfs.storage.settings import EngineSettings
+from tests.support.engine import ALICE, NODE, EngineCase
 from tests.support.requesters import Visit
 
 LARGE = b"new" * 50_000
@@ -43,3 +45,64 @@ class TestAbandonedWrites(EngineCase):
         await lease.release()
         await visit.done
         assert await self.store.get("/f") is None
+
+
+class TestWritesWithoutClient(EngineCase):
+    """A write that has not waited is stored after its client has closed, but never over a newer one."""
+
+    async def begin(self, data, **options):
+        """Start a write. Return its request, and a function that lets it finish and awaits its result."""
+        reading, gate = Deferred(), Deferred()
+
+        async def body():
+            reading.callback(None)
+            await gate
+            yield data
+
+        visit = Visit(self.clock, lambda: self.put("/f", body(), **options))
+        await reading
+        await self.advance(0.01)
+        return visit, lambda: gate.callback(None) or visit.done
+
+    async def test_it_does_not_replace_a_later_upload(self):
+        for data in (LARGE, b"small"):
+            visit, finish = await self.begin(data)
+            visit.close()
+            await self.put("/f", b"later")
+            blobs = await self.blob_ids()
+            await self.refused(ServerBusy, finish())
+            assert (await self.content("/f"), await self.blob_ids()) == (b"later", blobs)
+
+    async def test_it_does_not_replace_one_that_is_published_at_the_same_moment(self):
+        self.filesystem = self.make_filesystem(settings=EngineSettings(instance_id=NODE, has_one_writer=True))
+        visit, finish = await self.begin(LARGE)
+        visit.close()
+        self.store.steps.hold("PutFile")
+        arrival, done = self.store.steps.arrival("PutFile"), finish()
+        await arrival
+        await self.create("/f", b"later")
+        self.store.steps.release("PutFile")
+        await self.refused(ServerBusy, done)
+        assert await self.content("/f") == b"later"
+
+    async def test_it_replaces_an_earlier_upload(self):
+        (first, finish_first), (second, finish_second) = await self.begin(LARGE), await self.begin(b"second")
+        first.close()
+        second.close()
+        await finish_first()
+        await finish_second()
+        assert await self.content("/f") == b"second"
+
+    async def test_it_keeps_its_own_conditions(self):
+        etag = (await self.put("/f")).inode.etag
+        _, finish_other = await self.begin(LARGE)
+        visit, finish = await self.begin(b"stale", preconditions=Preconditions(if_match=(etag,)))
+        visit.close()
+        await finish_other()
+        await self.refused(PreconditionFailed, finish())
+
+    async def test_a_client_that_stays_replaces_a_later_upload(self):
+        _, finish = await self.begin(LARGE)
+        await self.put("/f", b"later")
+        await finish()
+        assert await self.content("/f") == LARGE

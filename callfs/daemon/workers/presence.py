@@ -45,14 +45,22 @@ class RemoteCaller:
     The main process's view of a worker's client. It implements :class:`callfs.runtime.requesters.Caller`.
 
     :param moved_bytes: returns the number of bytes that were received.
-    :param report_wait: called at the first :meth:`has_left`, which is asked only after a long wait.
+    :param has_waited_long: see :attr:`callfs.runtime.requesters.Requester.has_waited_long`.
+    :param report_wait: called at the first :meth:`has_left` after a long wait.
     :ivar is_gone: set when the worker reports a close.
     """
 
-    def __init__(self, client: Client, moved_bytes: Callable[[], int], report_wait: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        client: Client,
+        moved_bytes: Callable[[], int],
+        has_waited_long: Callable[[], bool],
+        report_wait: Callable[[], None],
+    ) -> None:
         self.is_gone = False
         self.moved_bytes = moved_bytes
         self._client = client
+        self._has_waited_long = has_waited_long
         self._report_wait: Callable[[], None] | None = report_wait
 
     def client(self) -> Client:
@@ -61,8 +69,8 @@ class RemoteCaller:
 
     def has_left(self) -> bool:
         """Return whether the worker has reported a close."""
-        report_wait, self._report_wait = self._report_wait, None
-        if report_wait is not None:
+        if self._report_wait is not None and self._has_waited_long():
+            report_wait, self._report_wait = self._report_wait, None
             report_wait()
         return self.is_gone
 

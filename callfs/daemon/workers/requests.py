@@ -372,9 +372,10 @@ class ForwardedRequestHandler:
         caller = self._callers[forwarded.number] = RemoteCaller(
             forwarded.client,
             lambda: body.bytes_received + body.bytes_written,
+            lambda: requester.has_waited_long,
             partial(self.channel.notify, WAITED, _encode(forwarded.number)),
         )
-        requester = Requester(self._clock, caller)
+        requester: Requester = Requester(self._clock, caller)
         requester.enter()
         running = self._running[forwarded.number] = Deferred.fromCoroutine(route(_request(forwarded, body)))
         try:

@@ -10,7 +10,8 @@ The write pipeline, which stores new content and makes a file reference it.
 Steps 1 and 5 belong to a :class:`callfs.fs.write.publisher.Publisher`.
 
 A write cannot be interrupted once its content is complete, unless its client has left during a long wait; see
-:mod:`callfs.runtime.requesters`. Content that is certain not to be published is deleted.
+:mod:`callfs.runtime.requesters`. After a short one, :mod:`callfs.fs.write.ordering` protects newer content. Content
+that is certain not to be published is deleted.
 
 Content that is already in memory skips steps 1 and 2 if its placement is easy to guess, which saves a query. If it
 then lacks space, it starts over, because only an admitted write may purge history. A small body that is still
@@ -48,7 +49,8 @@ from callfs.errors import (
 )
 from callfs.fs.context import FileContext
 from callfs.fs.types import OpenFile
-from callfs.fs.write.publisher import CHANGED_MEANWHILE, Admission, Publisher, StoredContent
+from callfs.fs.write.ordering import CHANGED_MEANWHILE
+from callfs.fs.write.publisher import Admission, Publisher, StoredContent
 from callfs.fs.write.spec import CHECKSUMS_HEADER, MAX_COLLECTED_BYTES, ExpectedDigest, Source
 from callfs.ids import key_number
 from callfs.metadata.commands import Written

@@ -28,6 +28,7 @@ from callfs.fs.leftovers import with_room
 from callfs.fs.namespace import set_attributes
 from callfs.fs.quotas import Guard, apply_with_usage, check_size
 from callfs.fs.write.encryption import refuse_plaintext
+from callfs.fs.write.ordering import CHANGED_MEANWHILE, apply_unless_newer, replaces_any_version, replacing_only
 from callfs.fs.write.spec import WriteSpec
 from callfs.ids import new_content_id
 from callfs.metadata.commands import AttributeChanges, CreateFile, PutFile, Written
@@ -50,8 +51,6 @@ from callfs.storage.content.publishing import apply_publishing
 
 Recheck = Callable[[], Awaitable[None]]
 """A function that raises an error if content that has arrived may no longer be published."""
-
-CHANGED_MEANWHILE = "the file was changed while its upload was waiting; retry to replace it"
 
 _DIGEST_ALGORITHMS = frozenset({"md5", "sha1", "sha256", "sha512"})
 
@@ -121,6 +120,7 @@ class Publisher:
         self.size = spec.size
         self.recheck = recheck
         self.requester = requesters.current()  # the commit is shielded, and can outlive the request
+        self._began_at = context.now()
         # Without a key file, nothing is encrypted and no bucket demands it.
         self.may_be_plaintext = context.keys.path is None and not spec.must_encrypt
 
@@ -221,9 +221,7 @@ class Publisher:
         """Return the conditions of the command. A write that may be abandoned replaces only what it has seen."""
         if not self.may_be_abandoned:
             return self.spec.preconditions
-        if self.admitted_etag is None:
-            return replace(self.spec.preconditions, if_none_match=("*",))
-        return replace(self.spec.preconditions, if_match=(self.admitted_etag,))
+        return replacing_only(self.admitted_etag, self.spec.preconditions)
 
     async def check_after_wait(self) -> None:
         """Refuse a write whose client may have left unnoticed, if its path has changed since it was admitted."""
@@ -240,16 +238,32 @@ class Publisher:
         :param needs_lock: whether to take the path's lock, which only avoids conflicts in the store.
         """
         if self.may_be_plaintext and not needs_lock:
-            return self.apply(content)  # a small write saves a coroutine
+            return self._apply_in_order(content)  # a small write saves a coroutine
         return self._check_and_apply(content, needs_lock)
 
     async def _check_and_apply(self, content: StoredContent, needs_lock: bool) -> Written:
         if not (self.may_be_plaintext or content.blob.is_encrypted()):
             await self.check_encryption(content.blob)
         if not needs_lock:
-            return await self.apply(content)
+            return await self._apply_in_order(content)
         async with locked(self.context, self.path, requester=self.requester):
-            return await self.apply(content)
+            return await self._apply_in_order(content)
+
+    def _apply_in_order(self, content: StoredContent) -> Awaitable[Written]:
+        spec, requester = self.spec, self.requester
+        if requester is None or not requester.has_left or spec.create_only or self.may_be_abandoned:
+            return self.apply(content)
+        if not replaces_any_version(spec.preconditions):
+            return self.apply(content)
+
+        async def apply(conditions: Preconditions) -> Written:
+            self.spec = replace(spec, preconditions=conditions)
+            try:
+                return await self.apply(content)
+            finally:
+                self.spec = spec
+
+        return apply_unless_newer(self.context, self.path, self._began_at, spec.preconditions, apply)
 
     def apply(self, content: StoredContent) -> Awaitable[Written]:
         """Build the command for the current path and options, and apply it."""
