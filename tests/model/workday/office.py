@@ -40,6 +40,7 @@ class Office:
         self.oracle = Oracle(self.users)
         self.clients = {ADMIN: daemon.client(ADMIN), None: daemon.client(None)}
         self.links = []
+        self.upload_targets = []
         self.unlinked = set()  # the files whose links have ended because a program deleted and recreated them
         self.cursors = {}
         self.following = None

@@ -7,7 +7,7 @@ areas have grants, and only entries below them are made private.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from posixpath import basename, dirname
 
 READ, WRITE = 1, 2
@@ -80,6 +80,7 @@ class Content:
     :param copies: the other files that briefly had these bytes, each with its own past.
     :param stays_at: the path of its file, if that was deleted or moved over another before a rollback restored an
         earlier version. That version is a new file, because the other can still be restored beside it.
+    :param stays_with: that other file. It does not become private with the new one.
     :param prefix: the earlier content to which it was appended.
     :param follows: the content that ``writer`` replaced with it.
     :param seen_by: the users who could read it while it was in place.
@@ -91,6 +92,7 @@ class Content:
     pasts: list[Past] = field(default_factory=list)
     is_promised: bool = False
     stays_at: str | None = None
+    stays_with: Entry | None = None
     copies: list[Content] = field(default_factory=list)
     prefix: bytes = b""
     writer: str | None = None
@@ -230,6 +232,7 @@ class Oracle:
                     for other in self.contents.values():
                         if other.file is entry:
                             other.stays_at = other.stays_at or entry.path
+                            other.stays_with = other.stays_with or replace(entry)
             else:
                 entry = before[path] if path in directories else then.get(path)
             if entry is None or entry in placed.values() or (entry.is_live and entry.area is not area):
@@ -269,9 +272,10 @@ class Oracle:
         if any(self.may_read_old(user, copy) for copy in content.copies):
             return True
         file = content.file
+        reads_other = content.stays_with is not None and user in self.readers(content.stays_with)
         for past in content.pasts:
             could_read = past.private_to <= {user} and (user in past.readers or self.level(user, past.area))
-            if could_read and (self._may_read_file(user, file) or not self.is_tracked(file)):
+            if could_read and (reads_other or self._may_read_file(user, file) or not self.is_tracked(file)):
                 return True
         return self._may_be_stranded(user, content)
 

@@ -12,7 +12,7 @@ from tests.model.workday.oracle import Content, Entry, is_within
 LARGE = 20_000
 
 _LOST_ACL = re.compile(r"the ACL public-read of \S+ no longer works")
-_LOST_LINK = re.compile(r"the download link of \S+ to \S+ no longer works")
+_LOST_LINK = re.compile(r"the (download|upload) link of \S+ to \S+ no longer works")
 
 
 def _has_recovered(office, result):
@@ -28,7 +28,8 @@ def _reports_only(result, loss):
 def _restore(office, user, command, path, *options):
     result = office.cli(user, *command.split(), path, *options, check=False)
     # A file that returns without its deleted directory lacks the links to that directory.
-    leaves_links = any(not target.is_live and path.startswith(f"{target.path}/") for target, _, _ in office.links)
+    linked = [*(target for target, _, _ in office.links), *office.upload_targets]
+    leaves_links = any(not target.is_live and path.startswith(f"{target.path}/") for target in linked)
     # A version returns without the links that ended when its file was recreated.
     leaves_links |= any(file.is_live and file.path == path for file in office.unlinked)
     is_restored = _has_recovered(office, result) or (leaves_links and _reports_only(result, _LOST_LINK))
@@ -161,7 +162,10 @@ def erase_a_directory(office):
             content.is_promised = False
     for entry in oracle.entries:
         entry.is_destroyed |= not entry.is_live and (is_within(entry.path, path) or not oracle.is_tracked(entry))
-    left = [item["path"] for item in checks.history(office) if is_within(item["path"], path)]
+    # The versions of a file that was moved out are listed with the path that it had then.
+    moved_out = {size for size, each in oracle.contents.items() if each.is_promised or each.file.is_live}
+    items = [item for item in checks.history(office) if item["size"] not in moved_out]
+    left = [item["path"] for item in items if is_within(item["path"], path)]
     assert not left, f"rule 5: the history still has {left}"
     checks.check_history(office, [])
 

@@ -105,6 +105,7 @@ def receive_through_a_link(office):
     oracle = office.oracle
     directory, user = office.pick_directory()
     token = office.cli(user, "share", directory.path, "--upload").stdout.strip().rpartition("/")[2]
+    office.upload_targets.append(directory)
     file = oracle.add(directory, office.new_name(".txt"))
     link_uploads.send(office, user, f"/download/{token}/{file.name}", oracle.write(file, user).data)
     assert office.get(None, f"/download/{token}/{file.name}").status != 200, "rule 1: an upload link serves a file"
