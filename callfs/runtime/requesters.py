@@ -110,6 +110,7 @@ class Requester:
 
     def __init__(self, clock: IReactorTime, caller: Caller) -> None:
         self.clock = clock
+        self.began_seconds = clock.seconds()
         self.caller: Caller | None = caller
         """The front end's side of the request, until :meth:`end`."""
 
@@ -198,6 +199,11 @@ def current() -> Requester | None:
     return None if requester is None or requester.caller is None else requester
 
 
+def origin() -> Requester | None:
+    """Return the requester that has started this work, even if its request has ended."""
+    return _current.get()
+
+
 def detach() -> None:
     """Forget the requester in this coroutine. A background job calls this, because a request may start it."""
     _current.set(None)
@@ -215,10 +221,14 @@ async def outliving(work: Awaitable[T]) -> T:
     own = Requester(requester.clock, requester.caller)
     own.has_waited, own._waited_seconds = requester.has_waited, requester._waited_seconds
     own.enter()
+    is_cancelled = False
     try:
         return await work
+    except CancelledError:
+        is_cancelled = True  # the client has left, but a commit may still be running
+        raise
     finally:
-        own.is_answered = True
+        own.is_answered = not is_cancelled
         own.end()
 
 

@@ -4,7 +4,7 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from callfs.errors import PreconditionFailed, ServerBusy
 from callfs.model import NO_PRECONDITIONS, Preconditions
-from callfs.runtime.requesters import ClientLeft
+from callfs.runtime.requesters import ClientLeft, outliving
 from callfs.storage.settings import EngineSettings
 from tests.support.engine import ALICE, NODE, EngineCase
 from tests.support.requesters import Visit
@@ -65,13 +65,28 @@ class TestWritesWithoutClient(EngineCase):
         return visit, lambda: gate.callback(None) or visit.done
 
     async def test_it_does_not_replace_a_later_upload(self):
-        for data in (LARGE, b"small"):
-            visit, finish = await self.begin(data)
+        for data, if_match in ((LARGE, None), (b"small", None), (LARGE, ("*",))):
+            visit, finish = await self.begin(data, preconditions=Preconditions(if_match=if_match))
             visit.close()
             await self.put("/f", b"later")
             blobs = await self.blob_ids()
             await self.refused(ServerBusy, finish())
             assert (await self.content("/f"), await self.blob_ids()) == (b"later", blobs)
+
+    async def test_a_commit_that_outlives_its_request_does_not_either(self):
+        self.filesystem = self.make_filesystem(settings=EngineSettings(instance_id=NODE, inline_max_size=100))
+        for run in (lambda work: work, outliving):
+            self.backend.steps.hold("commit")
+            arrival = self.backend.steps.arrival("commit")
+            visit = Visit(self.clock, lambda run=run: run(self.put("/f", LARGE)))
+            await arrival
+            visit.reset()
+            await self.refused(CancelledError, visit.done)
+            await self.advance(0.01)
+            await self.put("/f", b"later")
+            self.backend.steps.release("commit")
+            await self.filesystem.context.background.wait_idle()
+            assert await self.content("/f") == b"later"
 
     async def test_it_does_not_replace_one_that_is_published_at_the_same_moment(self):
         self.filesystem = self.make_filesystem(settings=EngineSettings(instance_id=NODE, has_one_writer=True))

@@ -19,6 +19,7 @@ from callfs.errors import (
     PermissionDenied,
     PreconditionFailed,
     RateLimited,
+    ResourceLocked,
 )
 from callfs.fs.types import MoveRequest
 from callfs.fs.uploads import unfinished
@@ -32,6 +33,7 @@ from callfs.telemetry.metrics import Metrics
 from tests.backends.support import make_local
 from tests.support.damage import flip
 from tests.support.engine import ADMIN, ALICE, BOB, EngineCase, outcome, settled, started
+from tests.support.requesters import Visit
 from tests.support.routes import MemoryBody
 
 
@@ -66,6 +68,28 @@ class TestUploads(EngineCase):
         assert joined.etag is not None
         assert await self.content("/f") == b""
         assert self.unfinished() == set()
+
+    async def test_an_upload_whose_client_leaves_during_the_last_sync_spares_a_later_one(self):
+        uploads = self.make_uploads()
+        upload = await uploads.create(ALICE, plan(3, "/f"))
+        content, syncing, synced = uploads._open[upload.id].content, Deferred(), Deferred()
+        checkpoint = content.checkpoint
+
+        async def sync_slowly():
+            if not syncing.called:
+                syncing.callback(None)
+                await synced
+            return await checkpoint()
+
+        self.patch(content, "checkpoint", lambda: Deferred.fromCoroutine(sync_slowly()))
+        visit = Visit(self.clock, lambda: uploads.receive(ALICE, upload.id, 0, MemoryBody(b"old")))
+        await syncing
+        visit.close()
+        await self.advance(0.01)
+        await self.put("/f", b"later")
+        synced.callback(None)
+        await self.refused(ResourceLocked, visit.done)
+        assert await self.content("/f") == b"later"
 
     async def test_a_termination_outlasts_a_slow_sync_and_its_client(self):
         uploads = self.make_uploads()

@@ -13,18 +13,23 @@ from msgspec.structs import replace
 
 from callfs.errors import FileNotFound, PreconditionFailed, ServerBusy
 from callfs.fs.context import FileContext
-from callfs.ids import blob_created_at, is_blob_id
+from callfs.fs.write.spec import WriteSpec
 from callfs.metadata.commands import Written
-from callfs.model import Inode, Preconditions
+from callfs.metadata.storage.stored import written_at
+from callfs.model import Preconditions
 
 CHANGED_MEANWHILE = "the file was changed while its upload was waiting; retry to replace it"
 
+_ANY = ("*",)
 
-def replaces_any_version(conditions: Preconditions) -> bool:
-    """Return whether a write's conditions let it replace whatever its path holds."""
+
+def replaces_any_version(spec: WriteSpec) -> bool:
+    """Return whether a write may replace content that its client has not seen."""
+    conditions = spec.preconditions
     return (
-        conditions.if_match is None
-        and conditions.if_none_match is None
+        not spec.create_only
+        and conditions.if_match in (None, _ANY)
+        and conditions.if_none_match != _ANY
         and conditions.if_unmodified_since is None
         and conditions.delivery is None
     )
@@ -32,7 +37,7 @@ def replaces_any_version(conditions: Preconditions) -> bool:
 
 def replacing_only(etag: str | None, conditions: Preconditions) -> Preconditions:
     """Add the condition that the file has an entity tag or, without one, that it does not exist."""
-    return replace(conditions, if_none_match=("*",)) if etag is None else replace(conditions, if_match=(etag,))
+    return replace(conditions, if_none_match=_ANY) if etag is None else replace(conditions, if_match=(etag,))
 
 
 async def apply_unless_newer(
@@ -43,15 +48,14 @@ async def apply_unless_newer(
     apply: Callable[[Preconditions], Awaitable[Written]],
 ) -> Written:
     """
-    Apply a write, unless its file has content from an upload that began later.
-
-    An upload that began earlier is replaced as usual, so a client that never awaits a response keeps its last one.
+    Apply a write, unless its file has content that was created after the write's request began.
 
     :raises ServerBusy: the file has such content.
     """
     current = await context.metadata.get(path)
     while current is None or not current.is_directory:
-        if current is not None and _was_stored_between(current, began_at, context.now()):
+        # A time in the future can only come from a wrong clock.
+        if current is not None and current.blob is not None and began_at < written_at(current) <= context.now():
             raise ServerBusy(CHANGED_MEANWHILE)
         etag = None if current is None else current.etag
         try:
@@ -61,8 +65,3 @@ async def apply_unless_newer(
             if (current and current.etag) == etag:
                 raise
     return await apply(conditions)
-
-
-def _was_stored_between(file: Inode, start_at: int, end_at: int) -> bool:
-    """Return whether a file's content was created in a period. A later time can only come from a wrong clock."""
-    return file.blob is not None and is_blob_id(file.blob.id) and start_at < blob_created_at(file.blob.id) <= end_at

@@ -48,6 +48,7 @@ from callfs.storage.content.new_content import (
     check_placement,
 )
 from callfs.storage.content.publishing import apply_publishing
+from callfs.storage.context import microseconds
 
 Recheck = Callable[[], Awaitable[None]]
 """A function that raises an error if content that has arrived may no longer be published."""
@@ -120,7 +121,7 @@ class Publisher:
         self.size = spec.size
         self.recheck = recheck
         self.requester = requesters.current()  # the commit is shielded, and can outlive the request
-        self._began_at = context.now()
+        self._origin = requesters.origin()
         # Without a key file, nothing is encrypted and no bucket demands it.
         self.may_be_plaintext = context.keys.path is None and not spec.must_encrypt
 
@@ -250,10 +251,8 @@ class Publisher:
             return await self._apply_in_order(content)
 
     def _apply_in_order(self, content: StoredContent) -> Awaitable[Written]:
-        spec, requester = self.spec, self.requester
-        if requester is None or not requester.has_left or spec.create_only or self.may_be_abandoned:
-            return self.apply(content)
-        if not replaces_any_version(spec.preconditions):
+        spec, origin = self.spec, self._origin
+        if origin is None or not origin.has_left or self.may_be_abandoned or not replaces_any_version(spec):
             return self.apply(content)
 
         async def apply(conditions: Preconditions) -> Written:
@@ -263,7 +262,8 @@ class Publisher:
             finally:
                 self.spec = spec
 
-        return apply_unless_newer(self.context, self.path, self._began_at, spec.preconditions, apply)
+        began_at = self.context.now() - microseconds(origin.clock.seconds() - origin.began_seconds)
+        return apply_unless_newer(self.context, self.path, began_at, spec.preconditions, apply)
 
     def apply(self, content: StoredContent) -> Awaitable[Written]:
         """Build the command for the current path and options, and apply it."""
