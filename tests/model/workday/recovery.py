@@ -11,6 +11,7 @@ from tests.model.workday.oracle import Content, Entry, is_within
 
 LARGE = 20_000
 
+_NOTE = re.compile(r": reopened |: entries that were deleted from it separately")
 _LOST_ACL = re.compile(r"the ACL public-read of \S+ no longer works")
 _LOST_LINK = re.compile(r"the (download|upload) link of \S+ to \S+ no longer works")
 
@@ -21,7 +22,7 @@ def _has_recovered(office, result):
 
 
 def _reports_only(result, loss):
-    problems = [line for line in result.stderr.splitlines() if ": reopened " not in line]
+    problems = [line for line in result.stderr.splitlines() if not _NOTE.search(line)]
     return bool(problems) and all(loss.search(line) for line in problems)
 
 
