@@ -83,6 +83,7 @@ class Content:
     :param stays_with: that other file. It does not become private with the new one.
     :param prefix: the earlier content to which it was appended.
     :param follows: the content that ``writer`` replaced with it.
+    :param undone_by: the user whose rollback has replaced it.
     :param seen_by: the users who could read it while it was in place.
     """
 
@@ -97,6 +98,7 @@ class Content:
     prefix: bytes = b""
     writer: str | None = None
     follows: Content | None = None
+    undone_by: str | None = None
     seen_by: set[str] = field(default_factory=set)
 
     @property
@@ -316,9 +318,11 @@ class Oracle:
 
     def accept_thinning(self, kept_sizes):
         """Drop the promises for missing contents whose writer also wrote the previous and the next one."""
-        for later in self.contents.values():
-            content = later.follows
-            if not (content and content.follows and later.writer == content.writer == content.follows.writer):
+        for content, next_writer in [
+            *((each.follows, each.writer) for each in self.contents.values()),
+            *((each, each.undone_by) for each in self.contents.values() if each.undone_by),
+        ]:
+            if not (content and content.follows and next_writer == content.writer == content.follows.writer):
                 continue
             if content.is_promised and not content.is_live and (content.size not in kept_sizes or content.copies):
                 content.is_promised = False

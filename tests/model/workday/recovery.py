@@ -226,6 +226,9 @@ def roll_back_to(office, user, directory, moment, renames):
     oracle.adopt(area, sizes, {path: entry for path, (entry, content, _) in then.items() if content is None})
     office.listed.clear()
     oracle.note("obstacle")
+    for content, _ in before.values():
+        if content and not content.is_live:
+            content.undone_by = user
     for content in oracle.contents.values():
         content.payers.add(user)
     # Readers are open for an entry that has moved or returned, or whose restored version was private.
