@@ -10,7 +10,7 @@ import shutil
 import sqlite3
 import subprocess
 import sys
-from importlib.metadata import distribution
+from importlib.metadata import distributions
 from pathlib import Path
 
 import pytest
@@ -53,7 +53,9 @@ def test_doctor_shows_it_even_for_a_broken_configuration(tmp_path):
 
 def test_every_copy_of_openssl_in_the_dependencies_is_shown_with_its_own_version():
     shown = {Path(each["file"]): each["version"] for each in report()["libraries"] if each["name"] == "OpenSSL"}
-    files = (each for name in locked_versions() for each in distribution(name).files if ".so" in each.suffixes)
+    # The lowest versions of the dependencies do not need every locked package.
+    installed = (each for name in locked_versions() for each in distributions(name=name))
+    files = (each for package in installed for each in package.files if ".so" in each.suffixes)
     found = {}
     for path in {*shown, *(each.locate().resolve() for each in files)}:
         if banner := BANNER.search(path.read_bytes()):
