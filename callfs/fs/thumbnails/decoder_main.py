@@ -16,6 +16,7 @@ import os
 import resource
 import signal
 import struct
+import sys
 import warnings
 from contextlib import suppress
 from functools import cache
@@ -100,6 +101,7 @@ def restrict_process(reads_pdfs: bool = True, memory_bytes: int = MAX_MEMORY_BYT
     AvifImagePlugin.DEFAULT_MAX_THREADS = 1
     pillow_heif.register_heif_opener(decode_threads=1, depth_images=False, aux_images=False)
     Image.preinit()
+    _finish_lazy_imports()
     Image.MAX_IMAGE_PIXELS = MAX_PIXELS * 2
     warnings.simplefilter("ignore")
     with suppress(OSError), open("/proc/self/oom_score_adj", "wb") as score:
@@ -110,6 +112,16 @@ def restrict_process(reads_pdfs: bool = True, memory_bytes: int = MAX_MEMORY_BYT
         with suppress(ValueError):  # the inherited limit is lower
             resource.setrlimit(kind, (limit, limit))
     confine()
+
+
+def _finish_lazy_imports() -> None:
+    """Load the modules that Python 3.15 would import on first use (PEP 810), as it does for much of Pillow."""
+    tried: set[str] = set()
+    while pending := set(getattr(sys, "lazy_modules", ())) - tried:
+        tried |= pending
+        for name in sorted(pending):
+            with suppress(ImportError):  # the name is that of an attribute, or of an optional module
+                importlib.import_module(name)
 
 
 def render(data: bytes, variant: _Variant, memory_bytes: int) -> tuple[int, bytes]:
