@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 
-_MEMORY_DIRECTORY = "/dev/shm"  # noqa: S108  # nosec B108  # files in it are created by tempfile
+# The files in these directories have random names, and are created exclusively.
+_MEMORY_DIRECTORY = "/dev/shm"  # noqa: S108  # nosec B108
+_DISK_DIRECTORIES = ("/tmp", "/var/tmp")  # noqa: S108  # nosec B108
 
 
 def shared_memory(name: str, size_bytes: int) -> int:
@@ -16,14 +18,20 @@ def shared_memory(name: str, size_bytes: int) -> int:
     try:
         descriptor = os.memfd_create(name, os.MFD_CLOEXEC)
     except (AttributeError, OSError):
-        import tempfile  # an idle fork server imports this module
-
         # Builds for old C libraries, such as conda-forge's, lack the function, and a sandbox may forbid the call.
-        directory = _MEMORY_DIRECTORY if os.access(_MEMORY_DIRECTORY, os.W_OK) else None
-        with tempfile.TemporaryFile(prefix=name, dir=directory) as file:
-            # Allocate the space now. Touching a sparse mapping on a full file system raises SIGBUS.
-            file.write(bytes(size_bytes))
-            file.flush()
-            return os.dup(file.fileno())
+        return _unlinked_file(name, size_bytes)
     os.ftruncate(descriptor, size_bytes)
     return descriptor
+
+
+def _unlinked_file(name: str, size_bytes: int) -> int:
+    """Create the file without ``tempfile``, whose import may itself need shared memory for an extension module."""
+    candidates = (_MEMORY_DIRECTORY, os.environ.get("TMPDIR", ""), *_DISK_DIRECTORIES)
+    directory = next((each for each in candidates if os.access(each, os.W_OK)), os.curdir)
+    path = os.path.join(directory, f"{name}-{os.urandom(16).hex()}")
+    with open(os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600), "r+b") as file:
+        os.unlink(path)
+        # Allocate the space now. Touching a sparse mapping on a full file system raises SIGBUS.
+        file.write(bytes(size_bytes))
+        file.flush()
+        return os.dup(file.fileno())

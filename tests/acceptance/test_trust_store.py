@@ -4,6 +4,7 @@ import os
 import ssl
 import subprocess
 import sys
+from pathlib import Path
 from types import SimpleNamespace
 from urllib.request import urlopen
 
@@ -16,7 +17,7 @@ from callfs.cli.connect import _tls_context
 from callfs.client.daemon import DaemonClient, DaemonFailure
 from callfs.config.schema import BackendConfig, Config, ServerConfig
 from callfs.daemon.tls.acme_order import _Trust
-from callfs.runtime import tls_client
+from callfs.runtime import shared_memory, tls_client
 from callfs.runtime.trust_store import bundle_file
 from tests.support.manual import ROOT
 from tests.support.receivers import HttpReceiver, MailReceiver, new_certificate
@@ -198,7 +199,7 @@ def test_a_python_without_memfd_create(tmp_path, monkeypatch):
 def test_no_space_for_the_bundle(tmp_path, monkeypatch):
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "own.pem"))
     monkeypatch.delattr(os, "memfd_create", raising=False)
-    monkeypatch.setattr("tempfile.TemporaryFile", lambda **_: open("/dev/full", "wb"))  # noqa: SIM115
+    monkeypatch.setattr(shared_memory, "_unlinked_file", lambda *_: Path("/dev/full").write_bytes(b"x"))
     with HttpReceiver(new_certificate(tmp_path / "own.pem")) as server:
         assert requests.get(f"https://{server.address}", verify=bundle_file(), timeout=30).status_code == 200
 
