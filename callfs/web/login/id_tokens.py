@@ -59,7 +59,7 @@ def _signing_key(token: str, keys: Sequence[Mapping[str, Any]]) -> Any:
         is_suitable = key.get("use", "sig") == "sig" and key.get("alg", algorithm) == algorithm
         if is_suitable and header.get("kid") in (None, key.get("kid")):
             try:
-                return jwt.PyJWK(dict(key), algorithm).key
+                return jwt.PyJWK(dict(key), algorithm)
             except (jwt.PyJWTError, ValueError, TypeError, KeyError):
                 continue  # the key is malformed, or of another type
     raise _invalid("the provider does not publish its signing key")
