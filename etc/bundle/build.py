@@ -34,14 +34,14 @@ STANDARD_LIBRARY = f"lib/python{runtime.PYTHON}"
 SITE_PACKAGES = f"{STANDARD_LIBRARY}/site-packages"
 
 NOT_SHIPPED = re.compile(
-    r"_openmp_mutex|ca-certificates|ld_impl_.*|libgomp|libpython|ncurses|pip|readline|setuptools|tk|tzdata|zstd"
+    r"_openmp_mutex|ca-certificates|ld_impl_.*|libedit|libgomp|ncurses|pip|setuptools|tk|tzdata|zstd"
 )
 """The runtime's packages that only the build needs, or only parts of Python that CallFS does not use."""
 UNUSED = (
     *("compiler_compat", "conda-meta", "etc", "include", "man", "sbin", "share", "ssl", "*-conda*"),
     *(f"lib/{each}" for each in ("*.a", "cmake", "icu", "ossl-modules", "pkgconfig", "libitm.*", "libquadmath.*")),
     *(f"{STANDARD_LIBRARY}/{each}" for each in ("config-*", "ensurepip", "idlelib", "test", "tkinter", "turtle*")),
-    *(f"{STANDARD_LIBRARY}/lib-dynload/{each}*" for each in ("_curses", "_test", "_tkinter", "readline")),
+    *(f"{STANDARD_LIBRARY}/lib-dynload/{each}*" for each in ("_curses", "_test", "_tkinter", "_zstd", "readline")),
     *(f"{SITE_PACKAGES}/{each}" for each in ("autobahn/**/test", "twisted/**/test", "zope/**/tests")),
     f"{SITE_PACKAGES}/*.dist-info/direct_url.json",
     "**/__pycache__",

@@ -12,7 +12,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-PYTHON = "3.13"
+PYTHON = "3.15"
 OLDEST_GLIBC_MINOR = 28
 PLATFORMS = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}
 INSTALLED_PREFIX = "/opt/callfs/current"
