@@ -1,9 +1,10 @@
 # Development tasks. `make help` lists them.
 
-# Prefer the distribution's interpreter. The Debian package runs on it, and it is about a quarter faster than a
-# default pyenv build, which has no profile-guided optimization.
+# Prefer Python 3.15, which the self-contained file has, if there is a compiler for zfec. The next choice is the
+# distribution's interpreter, on which the Debian package runs.
 USABLE := -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null
-PYTHON ?= $(shell /usr/bin/python3 $(USABLE) && echo /usr/bin/python3 || echo python3)
+PYTHON ?= $(shell command -v gcc >/dev/null && etc/dev/find-python 3.15 \
+  || { /usr/bin/python3 $(USABLE) && echo /usr/bin/python3; } || echo python3)
 VENV   ?= .venv
 BIN    := $(VENV)/bin
 DEV    := .dev
@@ -72,7 +73,7 @@ compile-system-tests: $(VENV)/.dev-installed servers
 	@$(BIN)/python -c 'import apprise; apprise.Apprise().details()'
 	@output=$$($(PYTEST) $(SYSTEM) --collect-only -qq 2>&1) || { echo "$$output"; exit 1; }
 
-OTHER_PYTHONS ?= 3.12 3.13 3.14
+OTHER_PYTHONS ?= 3.11 3.12 3.13 3.14
 
 test-full: programs $(VENV)/.dev-installed check ## all transports, stores and seeds, lowest dependencies, other Pythons
 	@etc/dev/require awscli:aws
@@ -349,14 +350,14 @@ LOCK := debian/requirements.txt
 UV   := $(BIN)/uv --quiet --system-certs
 
 $(BIN)/uv: | $(VENV)/bin/python
-	$(BIN)/pip install --quiet uv==0.13.15
+	$(BIN)/pip install --quiet uv==0.14.1
 
 .PHONY: lock
 # The dry runs check that every dependency except zfec has wheels for every supported system.
 lock: $(BIN)/uv ## update the locked dependencies from setup.cfg: [UPGRADE=all] [UPGRADE=name]
 	$(UV) pip compile setup.cfg --universal --python-version 3.11 --generate-hashes --output-file $(LOCK) \
 	  --custom-compile-command 'make lock' $(if $(filter all,$(UPGRADE)),--upgrade,$(UPGRADE:%=--upgrade-package %))
-	for machine in x86_64 aarch64; do for version in 3.11 3.12 3.13 3.14; do \
+	for machine in x86_64 aarch64; do for version in 3.11 3.12 3.13 3.14 3.15; do \
 	  $(UV) pip install --dry-run --reinstall --python $(BIN)/python --only-binary :all: --no-binary zfec -r $(LOCK) \
 	    --python-platform $$machine-manylinux_2_36 --python-version $$version || exit 1; \
 	done; done

@@ -29,7 +29,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2 # for rclone, MinIO, Kubernetes and the other Pythons
       - name: Install the other Python versions
         run: |
-          for version in 3.12 3.13 3.14; do
+          for version in 3.12 3.13 3.14 3.15; do
             micromamba create --yes --quiet --prefix "/opt/python$version" --override-channels --channel conda-forge \
               "python=$version"
             ln -s "/opt/python$version/bin/python$version" /usr/local/bin/

@@ -33,7 +33,9 @@ def test_no_server_is_imported() -> None:
     """The client loads nothing of the server, nor anything that isn't in the standard library."""
     code = (
         "import sys; before = set(sys.modules); import callfs.client; "
-        "print(*sorted({name.split('.')[0] for name in set(sys.modules) - before} - sys.stdlib_module_names)); "
+        # The build of Python generates that module, so the list of the standard library lacks it.
+        "standard = {*sys.stdlib_module_names, '_missing_stdlib_info'}; "
+        "print(*sorted({name.split('.')[0] for name in set(sys.modules) - before} - standard)); "
         "print(*sorted(name for name in sys.modules if name.startswith('callfs.') and 'client' not in name))"
     )
     ran = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, timeout=60)
