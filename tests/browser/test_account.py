@@ -192,7 +192,7 @@ def test_provider(page, node, admin):
     page.click("text=Deny")
     page.wait_for_selector("text=The provider refused the sign-in: access_denied")
     page.click("text=Sign in with Example ID")
-    page.click("button:text('e-1')")
+    page.click("button:has-text('e-1')")
     entry(page, "logo.txt").wait_for()
     assert (page.inner_text("#account"), page.url) == ("erin", f"{node.origin}/#/design")
     assert not [url for url in urls if "cfs_" in url]
@@ -204,7 +204,7 @@ def test_provider(page, node, admin):
     for name in ("New API key", "Create", "Sign in again"):
         button(page, name).click()
     page.wait_for_url("**prompt=login")
-    page.click("button:text('e-1')")
+    page.click("button:has-text('e-1')")
     for name in ("New API key", "Create"):
         button(page, name).click()
     expect(dialog(page)).to_contain_text("Key created")

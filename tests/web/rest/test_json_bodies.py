@@ -68,7 +68,7 @@ class TestDecode:
             (b'{"path": "/a", "count": "1"}', "$.count"),
             (b'{"path": "/a", "count": true}', "$.count"),
             (b'{"path": "/a", "count": 1.5}', "$.count"),
-            (b'{"path": ' + b"[" * 100_000 + b"]" * 100_000 + b"}", "nested"),
+            pytest.param(b'{"path": ' + b"[" * 1_000_000 + b"]" * 1_000_000 + b"}", "nested", id="nested"),
         ],
     )
     def test_what_cannot_be_used_is_refused_with_the_reason(self, raw: bytes, part: str) -> None:
