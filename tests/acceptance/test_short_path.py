@@ -199,14 +199,9 @@ class Node:
                 found[name, *labels.values()] += value
         return found
 
-    def cache_database(self):
-        """A quiet node takes the short path only with its whole database in memory, and Linux evicts idle pages."""
-        for suffix in ("", "-wal"):
-            (self.daemon.folder / f"callfs.sqlite3{suffix}").read_bytes()
-
     def warm_answer(self, request):
         """Return the response at a moment when the short path has all credentials in its cache."""
-        self.cache_database()
+        self.daemon.cache_database()
         self.send(request, ORDINARY)
         return self.send(request)
 
@@ -329,7 +324,7 @@ def test_a_batch_gives_each_request_its_own_answer(node):
         wires = [stack.enter_context(http.Wire(node.daemon.address)) for _ in requests]
 
         def is_served_in_batches():
-            node.cache_database()
+            node.daemon.cache_database()
             before = node.counters()[SHORT_READS,]
             expected = [comparable(node.send(request, ORDINARY)) for request in requests]
             node.daemon.stop()

@@ -330,6 +330,11 @@ class Daemon:
 
     # what an operator sees
 
+    def cache_database(self):
+        """Read the database into the page cache. A quiet node needs all of it there for the short path."""
+        for suffix in ("", "-wal"):
+            Path(f"{self.database}{suffix}").read_bytes()
+
     def log_text(self) -> str:
         """All it ever said."""
         return self.log_path.read_text(errors="replace") if self.log_path.exists() else ""

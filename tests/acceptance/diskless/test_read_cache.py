@@ -113,6 +113,7 @@ def test_permissions_are_checked_for_cached_content(daemon, alice, bob, nobody, 
     path = alice.stored(f"{home}/file", content := os.urandom(SIZES[0]))
     assert bob.content(path) == content
     wait_until_cached(daemon, content)
+    daemon.cache_database()
     short_reads = metric(daemon, "callfs_http_short_reads_total")
     eventually(
         lambda: bob.content(path) == content and metric(daemon, "callfs_http_short_reads_total") > short_reads,
