@@ -36,7 +36,6 @@ from callfs.metadata.history.lineage import (
     ARRIVALS,
     MAX_FORMER_PATHS,
     known_paths,
-    lineage_of,
     stay_of,
     was_in_place,
 )
@@ -376,11 +375,19 @@ class ItemReader:
             for each in _with_ancestors(known):
                 if each not in pages:
                     pages[each] = await self._page(each, "", may_cache=each != known)
-                # A deleted file or ancestor remembers its own former paths.
                 for top in pages[each] if len(found) < 2 * MAX_FORMER_PATHS else ():
-                    if (former := lineage_of(top).paths) and retained_of(top).kind is not Kind.OVERWRITTEN:
-                        found += [new for old in former if (new := old + known[len(each) :]) not in found]
+                    if retained_of(top).kind is not Kind.OVERWRITTEN:
+                        found += [
+                            old for old in await self._former_paths(top, known[len(each) :]) if old not in found
+                        ]
         return found
+
+    async def _former_paths(self, top: Inode, relative: str) -> list[str]:
+        """Return the former paths that a deleted item, and the entries along a relative path in it, remember."""
+        chain = [top]
+        if relative and top.is_directory:
+            chain += (await self._metadata.get_chain(top.path + relative))[ITEM_DEPTH + 1 :]
+        return known_paths(chain, top.path + relative)[:-1]
 
     async def _tops(
         self, path: str, also: Sequence[str], before_version: str

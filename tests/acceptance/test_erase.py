@@ -184,22 +184,22 @@ def test_nothing_of_the_customer_stays_on_the_disk(node, app):
     eventually(lambda: audited().count(("app", EVE, 200)) == 2)
 
 
-@pytest.mark.parametrize("removal", ["trash", "parent", "permanent", "renamed"])
+@pytest.mark.parametrize("removal", ["trash", "parent", "permanent", "renamed", "renamed, then parent"])
 def test_the_history_of_a_directory_that_has_left(node, app, path, removal):
-    first = f"{path}/former" if removal == "renamed" else f"{path}/eve"
+    first = f"{path}/former" if removal.startswith("renamed") else f"{path}/eve"
     eve = Customer(app, first).store_files([node])
     app.files.write(f"{path}/other", b"other")
-    if removal == "renamed":
+    if removal.startswith("renamed"):
         app.files.move(first, f"{path}/eve")
     app.files.remove(
-        path if removal == "parent" else f"{path}/eve", recursive=True, permanent=removal == "permanent"
+        path if removal.endswith("parent") else f"{path}/eve", recursive=True, permanent=removal == "permanent"
     )
     if removal == "permanent":  # this version is in the history of its own directory again
         del eve.markers["version from before a move"]
     assert app.files.erase(f"{path}/eve").pending == ()
     assert eve.on_disks(node) == set()
     assert not [key for key in records_with(node, "private-folder") if path.encode() in key]
-    if removal == "parent":
+    if removal.endswith("parent"):
         assert app.files.restore(path).is_partial
     assert app.files.read(f"{path}/other") == b"other"
 

@@ -126,6 +126,16 @@ class TestFollowing(IdentityCase):
         assert await self.paths(ALICE, "/b") == ["/b", "/b/f"]
         assert await self.versions("/b/f") == [b"content"]
 
+    async def test_the_trash_follows_a_moved_directory_inside_a_deleted_one(self):
+        await self.put("/a/other")
+        await self.put("/c/f")
+        await self.remove("/c/f")
+        await self.move("/c", "/a/b")
+        await self.remove("/a")
+        for options in ({}, {"by_time": True}):
+            assert await self.paths(ADMIN, "/a/b", **options) == ["/a/b", "/a/b/f"]
+        assert await self.paths(ADMIN, "/a/b/f") == ["/a/b/f"]
+
     async def test_emptying_the_trash_includes_what_has_moved_in(self):
         await self.writes("/a/f", b"1", b"2")
         await self.move("/a/f", "/b/f")
