@@ -10,12 +10,13 @@ from __future__ import annotations
 
 import hashlib
 import re
+from collections.abc import AsyncGenerator
 from dataclasses import dataclass
 
 from callfs.errors import BadRequest, CursorExpired
 from callfs.metadata.feed import CHANGES, Change, name_of
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.metadata.records import DropRecords, RecordKind, SetRecord, Stored
+from callfs.metadata.records import DropRecords, RecordKind, SetRecord, Stored, prefix_range
 
 BATCH_ENTRIES = 500
 
@@ -82,6 +83,18 @@ async def read_after(metadata: IMetadataStore, cursor: Cursor, limit: int) -> li
         "the cursor has expired or belongs to another server, so changes may be missing; start again without a "
         "cursor, and then list the directory"
     )
+
+
+async def newest_changes(metadata: IMetadataStore, batch_size: int, limit: int) -> AsyncGenerator[Change, None]:
+    """Yield up to ``limit`` changes from the end of the feed, newest first."""
+    start, end = prefix_range(CHANGES.prefix)
+    for _ in range(limit // batch_size):
+        batch = CHANGES.decode(await metadata.records(start, end, batch_size, reverse=True))
+        for entry in batch:
+            yield entry.value
+        if len(batch) < batch_size:
+            return
+        end = batch[-1].key
 
 
 async def is_trimmed(metadata: IMetadataStore, cursor: Cursor) -> bool:

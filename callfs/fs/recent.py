@@ -8,7 +8,7 @@ also listed, provided that it is small.
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 
@@ -18,12 +18,12 @@ from callfs import paths
 from callfs.account_rules import HOMES
 from callfs.fs.context import FileContext
 from callfs.fs.copies.unfinished import has_temporary_name
+from callfs.fs.feed_entries import newest_changes
 from callfs.fs.links.creator import without_admin
 from callfs.fs.listing import open_directory, open_listing
 from callfs.fs.types import Page
-from callfs.metadata.feed import CHANGES, Change, ChangeKind
+from callfs.metadata.feed import Change, ChangeKind
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.metadata.records import prefix_range
 from callfs.model import Inode, Principal
 from callfs.permissions import Access, may_read_entry
 
@@ -104,17 +104,6 @@ async def _all_files(context: FileContext, access: Access, path: str, other_home
     return [each for each in files if not _is_in_unfinished_copy(each.path)] if page.after is None else None
 
 
-async def _newest_changes(metadata: IMetadataStore) -> AsyncGenerator[Change, None]:
-    start, end = prefix_range(CHANGES.prefix)
-    for _ in range(MAX_CHANGES // _BATCH_SIZE):
-        batch = CHANGES.decode(await metadata.records(start, end, _BATCH_SIZE, reverse=True))
-        for entry in batch:
-            yield entry.value
-        if len(batch) < _BATCH_SIZE:
-            return
-        end = batch[-1].key
-
-
 def _adds_content(change: Change) -> bool:
     is_restore = change.kind is ChangeKind.MOVE and change.before and paths.is_hidden(change.before.path)
     return bool(is_restore) or change.kind in (ChangeKind.CREATE, ChangeKind.WRITE)
@@ -136,7 +125,7 @@ class _FeedSearch:
         found: list[tuple[Inode, int]] = []
         # The directory of each file after its newest change, or None if the file is deleted or has been handled.
         parent_ids: dict[str, str | None] = {}
-        async with aclosing(_newest_changes(self._metadata)) as changes:
+        async with aclosing(newest_changes(self._metadata, _BATCH_SIZE, MAX_CHANGES)) as changes:
             async for change in changes:
                 if change.is_directory:
                     continue

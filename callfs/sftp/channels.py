@@ -119,6 +119,8 @@ class _Session(SSHChannel):
     def dataReceived(self, data: bytes) -> None:
         if not self.localClosed:  # Conch drops excess data and closes the channel, but delivers what follows
             self._input += data
+            if self._requests is not None:
+                self._requests.presence.note_input()
             self._has_input.fire()
 
     def extReceived(self, dataType: int, data: bytes) -> None:
@@ -126,6 +128,8 @@ class _Session(SSHChannel):
 
     def eofReceived(self) -> None:
         self._is_at_end = True
+        if self._requests is not None:
+            self._requests.presence.has_left = True
         self._has_input.fire()
 
     def closeReceived(self) -> None:
@@ -149,7 +153,7 @@ class _Session(SSHChannel):
         else:
             connection = self._connection
             requests = Requests(server, self._login, connection.client_address, connection.otherVersionString)
-            self._requests = requests
+            self._requests, requests.presence.has_left = requests, self._is_at_end
             try:
                 problem = await self._serve(requests)
             finally:

@@ -76,6 +76,7 @@ class Requests:
     The handler of one session's requests. It handles one at a time.
 
     :param client_version: the identification string of the client's SSH implementation.
+    :ivar presence: the channel reports the client's input and its end to this.
     """
 
     def __init__(self, server: Server, login: Login, client_address: str, client_version: bytes) -> None:
@@ -83,6 +84,7 @@ class Requests:
         self._login = login
         self._log = AccessLog(server, login, client_address)
         self._table = server.filesystem.handles.begin(login.principal, server.max_file_bytes, self._on_result)
+        self.presence = self._table.state.presence
         self._open: dict[bytes, _OpenFile | _OpenDirectory] = {}
         self._numbers = count()
         self._home: str | None = None

@@ -502,6 +502,24 @@ def test_a_close_that_has_arrived_survives_the_disconnect(sftp, alice, home):
     eventually(lambda: len(alice.names(home)) == 30, what="the files")
 
 
+def test_a_close_that_is_handled_late_spares_a_later_upload(sftp, daemon, alice, home):
+    channel = raw_session(sftp.transport)
+    channel.sendall(request_bytes(wire.CMD_OPEN, string(f"{home}/f"), (0x1A).to_bytes(4), bytes(4)))
+    channel.recv(int.from_bytes(channel.recv(4)))
+    sftp.write_file("large", LARGE)
+    # The session stalls until the client reads these replies, which exceed its window.
+    stall = request_bytes(wire.CMD_OPEN, string(f"{home}/large"), (1).to_bytes(4), bytes(4))
+    stall += 40 * request_bytes(wire.CMD_READ, string("1"), bytes(8), MAX_DATA_BYTES.to_bytes(4))
+    write = request_bytes(wire.CMD_WRITE, string("0"), bytes(8), string("stale"))
+    channel.sendall(stall + write + request_bytes(wire.CMD_CLOSE, string("0")))
+    sftp.stat("large")  # a round trip, after which the server has received those requests
+    with closing(connect(daemon)) as second:
+        second.write_file(f"{home}/f", b"later")
+    sftp.close()
+    eventually(lambda: not metric(daemon, "callfs_sftp_sessions"), what="the end of the sessions")
+    assert (alice.names(home), alice.content(f"{home}/f")) == (["f", "large"], b"later")
+
+
 def test_closed_and_synced_files_survive_a_crash(start_daemon):
     daemon = start_daemon(sftp_settings())
     with closing(connect(daemon)) as client:

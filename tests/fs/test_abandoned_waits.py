@@ -2,11 +2,16 @@
 
 from twisted.internet.defer import CancelledError, Deferred
 
-from callfs.errors import PreconditionFailed, ServerBusy
+from callfs.errors import MetadataUnavailable, PreconditionFailed, ServerBusy
+from callfs.fs.buckets.multipart import MultipartUploads
+from callfs.fs.types import MoveRequest
+from callfs.metadata.buckets.multipart import UploadState
 from callfs.model import NO_PRECONDITIONS, Preconditions
 from callfs.runtime.requesters import ClientLeft, outliving
 from callfs.storage.settings import EngineSettings
-from tests.support.engine import ALICE, NODE, EngineCase
+from tests.support.engine import ALICE, DAY_SECONDS, NODE, EngineCase, as_write, started
+from tests.support.handles import LARGE as STREAMED
+from tests.support.handles import HandlesCase
 from tests.support.requesters import Visit
 
 LARGE = b"new" * 50_000
@@ -50,7 +55,7 @@ class TestAbandonedWrites(EngineCase):
 class TestWritesWithoutClient(EngineCase):
     """A write that has not waited is stored after its client has closed, but never over a newer one."""
 
-    async def begin(self, data, **options):
+    async def begin(self, data, path="/f", write=None, **options):
         """Start a write. Return its request, and a function that lets it finish and awaits its result."""
         reading, gate = Deferred(), Deferred()
 
@@ -59,7 +64,7 @@ class TestWritesWithoutClient(EngineCase):
             await gate
             yield data
 
-        visit = Visit(self.clock, lambda: self.put("/f", body(), **options))
+        visit = Visit(self.clock, lambda: (write or self.put)(path, body(), **options))
         await reading
         await self.advance(0.01)
         return visit, lambda: gate.callback(None) or visit.done
@@ -100,6 +105,60 @@ class TestWritesWithoutClient(EngineCase):
         await self.refused(ServerBusy, done)
         assert await self.content("/f") == b"later"
 
+    async def test_it_does_not_undo_a_removal(self):
+        session = self.filesystem.session(ALICE)
+        removals = (
+            lambda: session.remove("/d/f", False, False, NO_PRECONDITIONS),
+            lambda: session.remove("/d", True, True, NO_PRECONDITIONS),
+            lambda: session.move(MoveRequest(source="/d/f", destination="/file")),
+            lambda: session.move(MoveRequest(source="/d", destination="/directory")),
+        )
+        for remove in removals:
+            await self.put("/d/f", b"old")
+            visit, finish = await self.begin(LARGE, "/d/f")
+            visit.close()
+            await remove()
+            for number in range(110):  # more than one page of the feed
+                await session.create_directory(f"/other/{self.now()}-{number}", NO_PRECONDITIONS)
+            blobs = await self.blob_ids()
+            await self.refused(ServerBusy, finish())
+            assert (await self.store.get("/d/f"), await self.blob_ids()) == (None, blobs)
+
+    async def test_it_does_not_bring_back_a_file_that_a_retry_has_created(self):
+        for write in (self.put, self.create):
+            visit, finish = await self.begin(LARGE, write=write)
+            visit.close()
+            await write("/f", LARGE)
+            await self.filesystem.session(ALICE).remove("/f", False, False, NO_PRECONDITIONS)
+            await self.refused(ServerBusy, finish())
+            assert await self.store.get("/f") is None
+
+    async def test_earlier_and_unrelated_removals_do_not_matter(self):
+        session = self.filesystem.session(ALICE)
+        for path in ("/f1", "/f"):
+            await self.put(path)
+        await session.remove("/f1", False, False, NO_PRECONDITIONS)
+        visit, finish = await self.begin(LARGE, "/f1")
+        visit.close()
+        await session.remove("/f", False, False, NO_PRECONDITIONS)
+        await finish()
+        assert await self.content("/f1") == LARGE
+
+    async def test_a_part_does_not_replace_a_later_one(self):
+        await self.put("/bucket/other")
+        uploads = MultipartUploads(self.filesystem.context)
+        upload = await uploads.begin(ALICE, "/bucket/f", UploadState(), DAY_SECONDS)
+
+        def put_part(_path, body):
+            return uploads.put_part(ALICE, upload, 1, *as_write(body, len(LARGE)), len(LARGE), DAY_SECONDS)
+
+        visit, finish = await self.begin(LARGE, write=put_part)
+        visit.close()
+        later = await put_part("", b"later")
+        await self.refused(ServerBusy, finish())
+        await uploads.complete(ALICE, upload, [later], {}, NO_PRECONDITIONS)
+        assert await self.content("/bucket/f") == b"later"
+
     async def test_it_replaces_an_earlier_upload(self):
         (first, finish_first), (second, finish_second) = await self.begin(LARGE), await self.begin(b"second")
         first.close()
@@ -121,3 +180,82 @@ class TestWritesWithoutClient(EngineCase):
         await self.put("/f", b"later")
         await finish()
         assert await self.content("/f") == LARGE
+
+
+class TestSessionsWithoutClient(HandlesCase):
+    """The requests of a session are handled after its client has left, but do not undo later changes."""
+
+    async def leave(self):
+        self.table.state.presence.note_input()
+        self.table.state.presence.has_left = True
+        await self.advance(0.01)
+
+    async def test_a_close_puts_its_content_into_the_trash_after_a_later_upload(self):
+        for path, data in (("/small", b"stale"), ("/large", STREAMED)):
+            await self.put(path, b"old")
+            handle = await self.sending(path, data)
+            await self.leave()
+            await self.put(path, b"later")
+            await self.refused(ServerBusy, self.table.close(handle))
+            await self.reconnect()
+            assert (await self.content(path), (await self.table.stat(path)).size) == (b"later", 5)
+            assert (f"{path}.unfinished", data) in await self.trash()
+        await self.all_released()
+
+    async def test_a_close_does_not_undo_a_removal(self):
+        await self.put("/f", b"old")
+        handle = await self.sending("/f", b"stale")
+        await self.leave()
+        await self.session.remove("/f", False, False, NO_PRECONDITIONS)
+        await self.refused(ServerBusy, self.table.close(handle))
+        assert await self.store.get("/f") is None
+
+    async def test_a_client_can_leave_while_its_close_waits_for_the_store(self):
+        handle = await self.sending("/f", STREAMED)
+        self.store.steps.fail("PutFile", MetadataUnavailable("down"))
+        arrival, closing = self.store.steps.arrival("PutFile"), started(self.table.close(handle))
+        await arrival
+        await self.leave()
+        await self.put("/f", b"later")
+        await self.advance(1)
+        await self.refused(ServerBusy, closing)
+        assert await self.content("/f") == b"later"
+
+    async def test_late_writes_do_not_show_a_later_upload_as_unfinished(self):
+        await self.put("/f", b"old")
+        handle = await self.sending("/f", b"start")
+        await self.leave()
+        await self.put("/f", b"the later upload")
+        await self.advance(0.01)
+        await handle.write(5, b"end")
+        await self.reconnect()
+        assert (await self.table.stat("/f")).size == len(b"the later upload")
+
+    async def test_other_requests_spare_a_later_upload(self):
+        await self.put("/temporary", b"stale")
+        await self.leave()
+        await self.put("/f", b"later")
+        await self.refused(ServerBusy, self.table.rename("/temporary", "/f", overwrite=True))
+        await self.refused(ServerBusy, self.table.rename("/f", "/backup", overwrite=True))
+        await self.refused(ServerBusy, self.table.remove_file("/f"))
+        await self.refused(ServerBusy, self.table.truncate("/f", 1))
+        assert await self.content("/f") == b"later"
+
+    async def test_a_close_replaces_what_was_written_while_its_client_was_there(self):
+        handle = await self.sending("/f", b"last")
+        await self.advance(0.01)
+        await self.put("/f", b"meanwhile")
+        await self.leave()
+        await self.table.close(handle)
+        assert await self.content("/f") == b"last"
+
+    async def test_the_session_can_change_its_own_content(self):
+        await self.put("/f", b"old")
+        handle = await self.sending("/temporary", b"first")
+        await self.leave()
+        await handle.file.publish()
+        await handle.resize(0)
+        await handle.write(0, b"saved")
+        await self.table.close(handle)
+        await self.table.rename("/temporary", "/f", overwrite=True)
+        assert await self.content("/f") == b"saved"

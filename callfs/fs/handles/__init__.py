@@ -9,6 +9,7 @@ ordinary write.
 - ``modes``: the modes of new entries, which ignore the client's umask
 - ``chmod``: logs the changes of mode that affect readers, or would have
 - ``read_access``: ends reading when the permission has ended, or the content to edit is outdated
+- ``presence``: keeps the requests of a client that has left from undoing later writes
 - ``reservations``: holds the name of a file that is opened exclusively
 - ``resuming``: what a key sees of its interrupted uploads, and which writes may continue them
 - ``upload``: the progress of one file's changes, and the mark that lets them be resumed

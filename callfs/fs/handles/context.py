@@ -13,6 +13,7 @@ from callfs.backends.interfaces import IScratchSpace
 from callfs.fs.context import FileContext
 from callfs.fs.deliveries import Deliveries, Step
 from callfs.fs.handles.chmod import log_mode_change
+from callfs.fs.handles.presence import Presence
 from callfs.fs.namespace import move
 from callfs.fs.types import MoveRequest
 from callfs.metadata.commands import AttributeChanges
@@ -64,6 +65,7 @@ class SessionContext:
     on_result: OnResult
     keeping: dict[str, Signal]
     deliveries: Deliveries
+    presence: Presence
 
     async def wait_for_kept(self, name: str) -> None:
         """Wait briefly until an upload is in the trash, so that a client that reconnects need not start over."""

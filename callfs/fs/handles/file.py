@@ -350,10 +350,7 @@ class File:
         self._sequential_bytes = end if is_next else None
         if is_long_upload and self._stream is None and self._may_stream():
             data = await self._staged.read(0, offset) + data
-            spec = self._spec()
-            self._stream = Stream(
-                state.context, state.principal, self.path, spec, self._staged, state.max_size, self._check_staging
-            )
+            self._stream = Stream(state, self.path, self._spec(), self._staged, self._check_staging)
         if is_next and self._stream is not None and self._stream.is_open:
             self._staged.resize(size)
             await self._stream.send(data)
@@ -479,6 +476,7 @@ class File:
         else:
             await self._stop_streaming()
             publisher, written = await despite_outage(state.context, self._store_staged)
+        state.presence.note_published(written.inode)
         upload, self.upload = self.upload, Upload(state)
         state.on_result(publisher.path, self.size, None)
         if publisher.conflict is not None:
@@ -499,7 +497,7 @@ class File:
 
     async def _store_staged(self) -> tuple[HandlePublisher, Written]:
         state = self._state
-        publisher = HandlePublisher(state.context, state.principal, self.path, self._spec(), None)
+        publisher = HandlePublisher(state, self.path, self._spec())
         await publisher.check_sender()  # the key may have been revoked during an outage
         return publisher, await store_staged(publisher, self._staged, state.max_size)
 

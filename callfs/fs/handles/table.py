@@ -28,6 +28,7 @@ from callfs.fs.handles.chmod import log_mode_change
 from callfs.fs.handles.context import Entry, OnResult
 from callfs.fs.handles.file import File, SessionState
 from callfs.fs.handles.modes import CreationModes
+from callfs.fs.handles.presence import Presence
 from callfs.fs.handles.read_access import ReadAccess
 from callfs.fs.handles.resuming import Interruptions, cannot_continue, cannot_read
 from callfs.fs.handles.staged import Version
@@ -131,9 +132,17 @@ class Handles:
         def files_of_user() -> list[File]:
             return [file for each in sessions for file in each.files]
 
-        deliveries = Deliveries(self._context)
+        context = self._context
         state = SessionState(
-            self._context, self._scratch, principal, max_size, on_result, self._keeping, deliveries, files_of_user
+            context=context,
+            scratch=self._scratch,
+            principal=principal,
+            max_size=max_size,
+            on_result=on_result,
+            keeping=self._keeping,
+            deliveries=Deliveries(context),
+            presence=Presence(context.now),
+            files_of_user=files_of_user,
         )
         sessions.append(state)
         return HandleTable(state)
@@ -161,7 +170,7 @@ class HandleTable:
     Only one coroutine may use it at a time, and it must not be cancelled. Missing parent directories are never
     created. The methods raise the errors of :class:`callfs.fs.session.Session`.
 
-    :ivar state: the front end keeps its ``principal`` current.
+    :ivar state: the front end keeps its ``principal`` and ``presence`` current.
     """
 
     def __init__(self, state: SessionState) -> None:
@@ -299,6 +308,7 @@ class HandleTable:
         is_exclusive = OpenMode.CREATE | OpenMode.EXCLUSIVE in mode
         if inode is not None and is_exclusive:
             raise FileAlreadyExists(f"{path} already exists")
+        state.presence.check_may_change(inode)
         earlier, shown_size = await interruptions.find(path, inode, mark), interruptions.shown_size(path)
         if earlier is not None and interruptions.is_mounted(path):
             if not earlier.old_bytes:
@@ -539,6 +549,7 @@ class HandleTable:
             return
         if inode.is_directory:
             raise NotAFile(f"{path} is a directory")
+        self.state.presence.check_may_change(inode)
 
         async def remove(stamp: str | None) -> None:
             await self._session.remove(path, preconditions=Preconditions(delivery=stamp), is_save=True)
@@ -584,6 +595,7 @@ class HandleTable:
             raise (NotAFile if replaced.is_directory else NotADirectory)(
                 f"a file and a directory cannot replace each other; remove {destination} first"
             )
+        self.state.presence.check_may_change(inode, replaced)
         created = self._modes.created(source, inode)
         opened_at = None if created is None else created.file.opened_at
 

@@ -110,7 +110,7 @@ class Unfinished:
         return await despite_outage(context, self._store_staged, KEEP_RETRY_SECONDS)
 
     async def _store_staged(self) -> Written:
-        publisher = HandlePublisher(self.state.context, self.state.principal, self.path, self._spec(), None)
+        publisher = HandlePublisher(self.state, self.path, self._spec())
         publisher.aim_at_trash(self.target)
         return await store_staged(publisher, self.staged, self.state.max_size)
 

@@ -167,7 +167,9 @@ class Upload:
         if stored is None and self.mark is not None and current is None:
             return
         has_changed = content_stamp(current) != content_stamp(target)
-        if has_changed and (current is None or current.is_directory or current.ctime >= self._written_at):
+        departure = self._state.presence.departure()
+        sent_at = self._written_at if departure is None else min(self._written_at, departure.at)
+        if has_changed and (current is None or current.is_directory or current.ctime >= sent_at):
             return
         value = replace(
             self._new_mark(current, mode),

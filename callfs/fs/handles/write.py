@@ -23,15 +23,17 @@ from callfs.errors import (
     ResourceLocked,
 )
 from callfs.fs.context import FileContext
+from callfs.fs.handles.context import SessionContext
 from callfs.fs.handles.staged import StagedCopy
 from callfs.fs.write.free_name import FreeNamePublisher
+from callfs.fs.write.ordering import Departure
 from callfs.fs.write.pipeline import Write, open_unpublished
 from callfs.fs.write.publisher import Admission, StoredContent
 from callfs.fs.write.spec import Source, WriteSpec
 from callfs.metadata.commands import CreateFile, PutFile, Written
 from callfs.metadata.decisions.history.unfinished import KeepUnfinished
 from callfs.metadata.history.items import unfinished_path
-from callfs.model import MAX_INLINE_BYTES, Inode, Preconditions, Principal
+from callfs.model import MAX_INLINE_BYTES, Inode, Preconditions
 from callfs.runtime.deferreds import Signal
 from callfs.storage.content.copy_blob import NewContent, read_source
 from callfs.storage.content.publishing import CommandOutcomeUnknown
@@ -75,6 +77,10 @@ class HandlePublisher(FreeNamePublisher):
     _is_unfinished = False
     _target_id = ""
 
+    def __init__(self, state: SessionContext, path: str, spec: WriteSpec) -> None:
+        super().__init__(state.context, state.principal, path, spec, None)
+        self._presence = state.presence
+
     def aim_at_trash(self, target: Inode | None) -> None:
         """Keep the content as an unfinished upload instead of publishing it in place of ``target``."""
         self._is_unfinished, self._target_id = True, "" if target is None else target.id
@@ -89,6 +95,10 @@ class HandlePublisher(FreeNamePublisher):
         """Check the sender if the content is to be published."""
         if not self._is_unfinished:
             await super().check_sender()
+
+    def departure(self) -> Departure | None:
+        """Return the departure of the session's client. Content for the trash cannot undo a later change."""
+        return None if self._is_unfinished else self._presence.departure()
 
     def publish(self, content: StoredContent, needs_lock: bool, /) -> Awaitable[Written]:
         """Publish or keep the content."""
@@ -138,15 +148,13 @@ class Stream(HandlePublisher):
 
     def __init__(
         self,
-        context: FileContext,
-        principal: Principal,
+        state: SessionContext,
         path: str,
         spec: WriteSpec,
         staged: StagedCopy,
-        limit: int,
         check_staging: Callable[[int], Awaitable[object]],
     ) -> None:
-        super().__init__(context, principal, path, spec, None)
+        super().__init__(state, path, spec)
         self.position = 0
         self._staged = staged
         self._check_staging = check_staging
@@ -157,8 +165,9 @@ class Stream(HandlePublisher):
         self._tail: AsyncIterator[bytes] | None = None
         self._outcome: Written | Failure | None = None
         self._has_input, self._has_progressed = Signal(), Signal()
-        self._timer = context.clock.callLater(IDLE_SECONDS, self._check_idle, 0)
-        Deferred.fromCoroutine(Write(self).store(Source(self._body(), limit, may_wait=False))).addBoth(self._ended)
+        self._timer = state.context.clock.callLater(IDLE_SECONDS, self._check_idle, 0)
+        source = Source(self._body(), state.max_size, may_wait=False)
+        Deferred.fromCoroutine(Write(self).store(source)).addBoth(self._ended)
 
     @property
     def is_open(self) -> bool:

@@ -10,7 +10,7 @@ The write pipeline, which stores new content and makes a file reference it.
 Steps 1 and 5 belong to a :class:`callfs.fs.write.publisher.Publisher`.
 
 A write cannot be interrupted once its content is complete, unless its client has left during a long wait; see
-:mod:`callfs.runtime.requesters`. After a short one, :mod:`callfs.fs.write.ordering` protects newer content. Content
+:mod:`callfs.runtime.requesters`. After a short one, :mod:`callfs.fs.write.ordering` protects later changes. Content
 that is certain not to be published is deleted.
 
 Content that is already in memory skips steps 1 and 2 if its placement is easy to guess, which saves a query. If it

@@ -28,7 +28,7 @@ from callfs.fs.leftovers import with_room
 from callfs.fs.namespace import set_attributes
 from callfs.fs.quotas import Guard, apply_with_usage, check_size
 from callfs.fs.write.encryption import refuse_plaintext
-from callfs.fs.write.ordering import CHANGED_MEANWHILE, apply_unless_newer, replaces_any_version, replacing_only
+from callfs.fs.write.ordering import CHANGED_MEANWHILE, Departure, apply_unless_superseded, replacing_only
 from callfs.fs.write.spec import WriteSpec
 from callfs.ids import new_content_id
 from callfs.metadata.commands import AttributeChanges, CreateFile, PutFile, Written
@@ -239,34 +239,32 @@ class Publisher:
         :param needs_lock: whether to take the path's lock, which only avoids conflicts in the store.
         """
         if self.may_be_plaintext and not needs_lock:
-            return self._apply_in_order(content)  # a small write saves a coroutine
+            return self.apply(content)  # a small write saves a coroutine
         return self._check_and_apply(content, needs_lock)
 
     async def _check_and_apply(self, content: StoredContent, needs_lock: bool) -> Written:
         if not (self.may_be_plaintext or content.blob.is_encrypted()):
             await self.check_encryption(content.blob)
         if not needs_lock:
-            return await self._apply_in_order(content)
+            return await self.apply(content)
         async with locked(self.context, self.path, requester=self.requester):
-            return await self._apply_in_order(content)
+            return await self.apply(content)
 
-    def _apply_in_order(self, content: StoredContent) -> Awaitable[Written]:
-        spec, origin = self.spec, self._origin
-        if origin is None or not origin.has_left or self.may_be_abandoned or not replaces_any_version(spec):
-            return self.apply(content)
-
-        async def apply(conditions: Preconditions) -> Written:
-            self.spec = replace(spec, preconditions=conditions)
-            try:
-                return await self.apply(content)
-            finally:
-                self.spec = spec
-
-        began_at = self.context.now() - microseconds(origin.clock.seconds() - origin.began_seconds)
-        return apply_unless_newer(self.context, self.path, began_at, spec.preconditions, apply)
+    def departure(self) -> Departure | None:
+        """Return the departure of the write's client, if that has left."""
+        origin = self._origin
+        if origin is None or not origin.has_left:
+            return None
+        return Departure(self.context.now() - microseconds(origin.clock.seconds() - origin.began_seconds))
 
     def apply(self, content: StoredContent) -> Awaitable[Written]:
         """Build the command for the current path and options, and apply it."""
+        if (departure := self.departure()) is None:
+            return self._submit(content, self.preconditions())
+        submit = partial(self._submit, content)
+        return apply_unless_superseded(self.context, self.path, self.spec, departure, submit)
+
+    def _submit(self, content: StoredContent, conditions: Preconditions) -> Awaitable[Written]:
         context, spec, blob, headers = self.context, self.spec, content.blob, self.spec.headers
         if content.headers is not None:
             headers = (headers or {}) | content.headers
@@ -285,7 +283,7 @@ class Publisher:
             content=content.data,
             goal=content.goal,
             is_guess=content.is_guess,
-            preconditions=self.preconditions(),
+            preconditions=conditions,
             content_type=spec.content_type,
             headers=headers,
             mode=spec.mode,
