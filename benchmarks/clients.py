@@ -6,9 +6,8 @@ import contextlib
 import mmap
 import re
 import select
-import socket
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from benchmarks.servers import Server
@@ -48,11 +47,10 @@ def send_requests(server: Server, requests: Iterator[bytes]) -> None:
 
     :raises UnexpectedResponse: a status is not 2xx.
     """
-    with server.connect() as connection:
-        response = _Connection(connection)
+    with contextlib.closing(_Connection(server)) as connection:
         for request in requests:
-            connection.sendall(request)
-            while not response.receive():
+            connection.send(request)
+            while not connection.receive():
                 pass
 
 
@@ -99,11 +97,13 @@ def request_rate(server: Server, requests: Iterator[bytes], seconds: float) -> f
     with contextlib.ExitStack() as stack:
         poll = stack.enter_context(select.epoll())
         connections: dict[int, _Connection] = {}
-        for _ in range(CONNECTIONS):
-            connection = _Connection(stack.enter_context(server.connect()))
+
+        def watch(connection: _Connection) -> None:
             connections[connection.socket.fileno()] = connection
             poll.register(connection.socket, select.EPOLLIN)
-            connection.socket.sendall(next(requests))
+
+        for _ in range(CONNECTIONS):
+            stack.enter_context(contextlib.closing(_Connection(server, watch))).send(next(requests))
         started = time.perf_counter()
         responses = 0
         while time.perf_counter() - started < seconds:
@@ -111,16 +111,38 @@ def request_rate(server: Server, requests: Iterator[bytes], seconds: float) -> f
                 connection = connections[descriptor]
                 if connection.receive():
                     responses += 1
-                    connection.socket.sendall(next(requests))
+                    connection.send(next(requests))
         return responses / (time.perf_counter() - started)
 
 
 class _Connection:
-    """A connection that is waiting for a response."""
+    """
+    A keep-alive connection. It reconnects after ``Connection: close``, with which a node moves it to a worker.
 
-    def __init__(self, connection: socket.socket) -> None:
-        self.socket = connection
+    :param on_connect: called with this object whenever it has a new socket.
+    """
+
+    def __init__(self, server: Server, on_connect: Callable[[_Connection], None] = lambda _: None) -> None:
+        self._server = server
+        self._on_connect = on_connect
         self._data = b""
+        self._connect()
+
+    def _connect(self) -> None:
+        self.socket = self._server.connect()
+        self._must_close = False
+        self._on_connect(self)
+
+    def close(self) -> None:
+        """Close the current socket."""
+        self.socket.close()
+
+    def send(self, request: bytes) -> None:
+        """Send a complete request."""
+        if self._must_close:
+            self.close()
+            self._connect()
+        self.socket.sendall(request)
 
     def receive(self) -> bool:
         """Read the available data and return whether the response is complete."""
@@ -136,5 +158,6 @@ class _Connection:
             return False
         if not self._data.startswith(b"HTTP/1.1 2"):
             raise UnexpectedResponse(repr(self._data))
+        self._must_close = self._data.find(b"\r\nConnection: close\r\n", 0, head_size) >= 0
         self._data = b""
         return True
