@@ -6,10 +6,12 @@ from callfs.errors import MetadataUnavailable, PreconditionFailed, ServerBusy
 from callfs.fs.buckets.multipart import MultipartUploads
 from callfs.fs.types import MoveRequest
 from callfs.metadata.buckets.multipart import UploadState
+from callfs.metadata.commands import SetDirectory
+from callfs.metadata.history.policy import HistoryPolicy
 from callfs.model import NO_PRECONDITIONS, Preconditions
 from callfs.runtime.requesters import ClientLeft, outliving
 from callfs.storage.settings import EngineSettings
-from tests.support.engine import ALICE, DAY_SECONDS, NODE, EngineCase, as_write, started
+from tests.support.engine import ADMIN, ALICE, DAY_SECONDS, NODE, EngineCase, as_write, started
 from tests.support.handles import LARGE as STREAMED
 from tests.support.handles import HandlesCase
 from tests.support.requesters import Visit
@@ -133,6 +135,40 @@ class TestWritesWithoutClient(EngineCase):
             await self.refused(ServerBusy, finish())
             assert await self.store.get("/f") is None
 
+    async def test_it_does_not_replace_older_content_that_has_been_put_back(self):
+        session, history = self.filesystem.session(ALICE), self.filesystem.history
+        await self.store.apply(
+            SetDirectory(at=self.now(), principal=ADMIN, path="/", history=HistoryPolicy(keep=60))
+        )
+        for path in ("/f", "/good"):
+            await self.put(path, path.encode())
+        await session.remove("/f", False, False, NO_PRECONDITIONS)
+        (item,) = (await history.list(ALICE, "/", recursive=True)).items
+        changes = {
+            b"/f": lambda: history.restore(ALICE, "/f", item.version, overwrite=True),
+            b"/good": lambda: session.move(MoveRequest(source="/good", destination="/f", overwrite=True)),
+        }
+        for expected, change in changes.items():
+            await self.put("/f", b"bad")
+            visit, finish = await self.begin(LARGE)
+            visit.close()
+            await change()
+            await self.refused(ServerBusy, finish())
+            assert await self.content("/f") == expected
+
+    async def test_it_can_create_a_file_that_its_own_request_has_removed(self):
+        await self.put("/f", b"old")
+
+        async def replace_in_steps(path, body):
+            data = b"".join([chunk async for chunk in body])
+            await self.filesystem.session(ALICE).remove(path, False, False, NO_PRECONDITIONS)
+            await self.create(path, data)
+
+        visit, finish = await self.begin(LARGE, write=replace_in_steps)
+        visit.close()
+        await finish()
+        assert await self.content("/f") == LARGE
+
     async def test_earlier_and_unrelated_removals_do_not_matter(self):
         session = self.filesystem.session(ALICE)
         for path in ("/f1", "/f"):
@@ -239,7 +275,37 @@ class TestSessionsWithoutClient(HandlesCase):
         await self.refused(ServerBusy, self.table.rename("/f", "/backup", overwrite=True))
         await self.refused(ServerBusy, self.table.remove_file("/f"))
         await self.refused(ServerBusy, self.table.truncate("/f", 1))
+        await self.refused(ServerBusy, self.table.set_attributes("/f", None, 1))
         assert await self.content("/f") == b"later"
+
+    async def test_a_rename_spares_a_new_directory_and_a_vacated_name(self):
+        for path in ("/temporary", "/f"):
+            await self.put(path)
+        await self.leave()
+        await self.put("/d/later")
+        await self.session.remove("/f", False, False, NO_PRECONDITIONS)
+        await self.refused(ServerBusy, self.table.rename("/d", "/old", overwrite=True))
+        await self.refused(ServerBusy, self.table.rename("/temporary", "/f", overwrite=True))
+        assert (await self.store.get("/f"), await self.store.get("/old")) == (None, None)
+
+    async def test_a_request_spares_what_is_written_while_it_waits_for_a_lock(self):
+        requests = (
+            lambda: self.table.remove_file("/f"),
+            lambda: self.table.rename("/f", "/backup", overwrite=True),
+            lambda: self.table.rename("/temporary", "/f", overwrite=True),
+        )
+        other = self.make_filesystem(settings=EngineSettings(instance_id=NODE, has_one_writer=True)).session(ALICE)
+        for request in requests:
+            for path in ("/temporary", "/f"):
+                await self.put(path)
+            await self.leave()
+            self.locks.steps.hold("acquire")
+            arrival, done = self.locks.steps.arrival("acquire"), started(request())
+            await arrival
+            await other.write("/f", *as_write(b"later", 5))
+            self.locks.steps.release("acquire")
+            await self.refused(PreconditionFailed, done)
+            assert await self.content("/f") == b"later"
 
     async def test_a_close_replaces_what_was_written_while_its_client_was_there(self):
         handle = await self.sending("/f", b"last")
@@ -257,5 +323,10 @@ class TestSessionsWithoutClient(HandlesCase):
         await handle.resize(0)
         await handle.write(0, b"saved")
         await self.table.close(handle)
+        await self.table.create_directory("/d")
+        await self.table.rename("/f", "/d/backup", overwrite=True)
         await self.table.rename("/temporary", "/f", overwrite=True)
-        assert await self.content("/f") == b"saved"
+        await self.table.rename("/d", "/e", overwrite=True)
+        await self.table.remove_file("/e/backup")
+        await self.table.rename("/f", "/e/backup", overwrite=True)
+        assert await self.content("/e/backup") == b"saved"

@@ -7,10 +7,9 @@ can reconnect and write the same file again before the rest are handled.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from callfs.errors import ServerBusy
-from callfs.fs.write.ordering import Departure
+from callfs.fs.context import FileContext
+from callfs.fs.write.ordering import Departure, id_of, is_superseded
 from callfs.model import Inode
 
 
@@ -21,30 +20,35 @@ class Presence:
     :ivar has_left: set by the front end when the client's input has ended.
     """
 
-    def __init__(self, now: Callable[[], int]) -> None:
+    def __init__(self, context: FileContext) -> None:
         self.has_left = False
-        self._now = now
-        self._input_at = now()
-        self._own_ids: set[str | None] = set()
-        """The content that the session has published since its last input, which the window bounds."""
+        self._context = context
+        self._input_at = context.now()
+        self._own_ids: set[str] = set()
+        """What the session has changed since its last input. Its window bounds the number of such requests."""
 
     def note_input(self) -> None:
         """Record that data has arrived from the client."""
-        self._input_at = self._now()
+        self._input_at = self._context.now()
         self._own_ids.clear()
 
-    def note_published(self, file: Inode) -> None:
-        """Record content of the session itself, which its further requests may change."""
-        self._own_ids.add(file.content_id)
+    def note_own(self, *inodes: Inode | None) -> None:
+        """Record entries that the session has changed. That does not stop its further requests."""
+        self._own_ids.update(id_of(inode) for inode in inodes if inode is not None)
 
     def departure(self) -> Departure | None:
         """Return the client's departure, if it has left."""
         return Departure(self._input_at, self._own_ids) if self.has_left else None
 
-    def check_may_change(self, *inodes: Inode | None) -> None:
-        """Refuse a request of a client that has left, if one of its files has been written since."""
+    async def check(self, path: str, current: Inode | None) -> tuple[str, ...] | None:
+        """
+        Refuse a change by a client that has left, if its path has been changed since.
+
+        :param current: the entry that is at the path now.
+        :return: the entity tags that the change must require, because it may yet wait for a lock.
+        """
         if (departure := self.departure()) is None:
-            return
-        for inode in inodes:
-            if inode is not None and departure.precedes(inode, self._now()):
-                raise ServerBusy(f"{inode.path} was replaced while the request was waiting; send it again")
+            return None
+        if await is_superseded(self._context, path, current, departure):
+            raise ServerBusy(f"{path} was changed while the request was waiting; send it again")
+        return None if current is None or current.etag is None else (current.etag,)

@@ -141,7 +141,7 @@ class Handles:
             on_result=on_result,
             keeping=self._keeping,
             deliveries=Deliveries(context),
-            presence=Presence(context.now),
+            presence=Presence(context),
             files_of_user=files_of_user,
         )
         sessions.append(state)
@@ -308,7 +308,7 @@ class HandleTable:
         is_exclusive = OpenMode.CREATE | OpenMode.EXCLUSIVE in mode
         if inode is not None and is_exclusive:
             raise FileAlreadyExists(f"{path} already exists")
-        state.presence.check_may_change(inode)
+        await state.presence.check(path, inode)
         earlier, shown_size = await interruptions.find(path, inode, mark), interruptions.shown_size(path)
         if earlier is not None and interruptions.is_mounted(path):
             if not earlier.old_bytes:
@@ -494,6 +494,8 @@ class HandleTable:
         stored = chain[-1] if chain and chain[-1].path == path else None
         # Another client may have put a different file at the path of a handle.
         etags = None if file is None or file.inode is None else (file.inode.etag or "",)
+        if etags is None and self.state.presence.has_left:
+            etags = await self.state.presence.check(path, await self._find(path, for_removal=True))
         may_open = stored is not None and is_explicit(chain) and self._reopens(path, stored, changes.mode)
         if may_open and stored is not None:
             etags = etags or (stored.etag or "",)
@@ -514,6 +516,7 @@ class HandleTable:
         written = await self._session.create_directory(path, conditions)
         if not written.created:
             raise FileAlreadyExists(f"{path} already exists")
+        self.state.presence.note_own(written.inode)
         if not access.may_change_new(path):
             await self.state.deliveries.note(self.state.principal, written.inode)
         self._modes.note_directory(path, permissions)
@@ -549,10 +552,12 @@ class HandleTable:
             return
         if inode.is_directory:
             raise NotAFile(f"{path} is a directory")
-        self.state.presence.check_may_change(inode)
+        etags = await self.state.presence.check(path, inode)
 
         async def remove(stamp: str | None) -> None:
-            await self._session.remove(path, preconditions=Preconditions(delivery=stamp), is_save=True)
+            conditions = Preconditions(if_match=etags, delivery=stamp)
+            await self._session.remove(path, preconditions=conditions, is_save=True)
+            self.state.presence.note_own(inode)
 
         await self.state.deliveries.attempt(self.state.principal, path, Step.REMOVE, remove)
 
@@ -595,7 +600,10 @@ class HandleTable:
             raise (NotAFile if replaced.is_directory else NotADirectory)(
                 f"a file and a directory cannot replace each other; remove {destination} first"
             )
-        self.state.presence.check_may_change(inode, replaced)
+        presence = self.state.presence
+        etags, replaced_etags = await presence.check(source, inode), await presence.check(destination, replaced)
+        if presence.has_left and replaced is None:
+            overwrite = False
         created = self._modes.created(source, inode)
         opened_at = None if created is None else created.file.opened_at
 
@@ -604,11 +612,13 @@ class HandleTable:
                 source=source,
                 destination=destination,
                 overwrite=overwrite,
-                preconditions=Preconditions(delivery=stamp),
+                preconditions=Preconditions(if_match=etags, delivery=stamp),
+                destination_if_match=replaced_etags,
                 is_save=True,
                 opened_at=opened_at,
             )
             moved = await session.move(request)
+            presence.note_own(inode, replaced, moved.inode)
             self._modes.forget_file(source)
             self._modes.forget_file(destination)
             if created is not None and moved.was_closed:  # the editor may yet give it the mode of the shared file

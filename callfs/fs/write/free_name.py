@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from callfs import paths
 from callfs.errors import CallFSError, FileAlreadyExists
 from callfs.fs.context import FileContext
+from callfs.fs.write.ordering import Departure
 from callfs.fs.write.publisher import Admission, Publisher, Recheck, StoredContent
 from callfs.fs.write.spec import WriteSpec
 from callfs.metadata.commands import Written
@@ -38,6 +39,10 @@ class FreeNamePublisher(Publisher):
                 return await super().admit()
             except self.conflicts as error:
                 self.take_next_name(error)
+
+    def departure(self) -> Departure | None:
+        """Return ``None``, because an earlier file of the same name may be anybody's."""
+        return None
 
     async def apply(self, content: StoredContent) -> Written:
         """Apply the command under the first free name."""

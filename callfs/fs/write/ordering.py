@@ -8,7 +8,7 @@ file again, or deleted it.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Container
+from collections.abc import AsyncGenerator, Awaitable, Callable, Container
 from contextlib import aclosing
 from typing import NamedTuple
 
@@ -29,7 +29,7 @@ CHANGED_MEANWHILE = "the file was changed while its upload was waiting; retry to
 _ANY = ("*",)
 _BATCH_ENTRIES = 100
 _MAX_ENTRIES = 10_000
-"""The number of recent changes in which a removal is searched."""
+"""The number of recent changes that are searched for moves and deletions."""
 
 
 class Departure(NamedTuple):
@@ -37,17 +37,16 @@ class Departure(NamedTuple):
     A client that has left before its request was carried out.
 
     :param at: a time at which the client was still waiting. Later changes take precedence over its request.
-    :param own_ids: the IDs of the content that its other waiting requests have stored since.
+    :param own_ids: what its other waiting requests have changed since; see :func:`id_of`.
     """
 
     at: int
-    own_ids: Container[str | None] = ()
+    own_ids: Container[str] = ()
 
-    def precedes(self, inode: Inode, now: int) -> bool:
-        """Return whether a file has later content. A time in the future can only come from a wrong clock."""
-        if inode.blob is None or inode.content_id in self.own_ids:
-            return False
-        return self.at < written_at(inode) <= now
+
+def id_of(inode: Inode) -> str:
+    """Return the ID of a file's content, or of a directory."""
+    return inode.content_id or inode.id
 
 
 def replacing_only(etag: str | None, conditions: Preconditions) -> Preconditions:
@@ -63,18 +62,18 @@ async def apply_unless_superseded(
     apply: Callable[[Preconditions], Awaitable[Written]],
 ) -> Written:
     """
-    Apply a write, unless its file has been replaced, moved or deleted since its client left.
+    Apply the write of a client that has left.
 
-    :raises ServerBusy: the file has been changed in that way.
+    :raises ServerBusy: a later change takes precedence; see :func:`is_superseded`.
     """
-    current = await context.metadata.get(path)
+    current, is_conditional = await context.metadata.get(path), not _replaces_any_version(spec)
     while True:
-        if current is None and await _was_removed(context, path, departure.at):
-            raise ServerBusy(CHANGED_MEANWHILE)
-        if not _replaces_any_version(spec) or (current is not None and current.is_directory):
+        if current is not None and (is_conditional or current.is_directory):
             return await apply(spec.preconditions)
-        if current is not None and departure.precedes(current, context.now()):
+        if await is_superseded(context, path, current, departure):
             raise ServerBusy(CHANGED_MEANWHILE)
+        if is_conditional:
+            return await apply(spec.preconditions)
         etag = None if current is None else current.etag
         try:
             return await apply(replacing_only(etag, spec.preconditions))
@@ -96,8 +95,32 @@ def _replaces_any_version(spec: WriteSpec) -> bool:
     )
 
 
-async def _was_removed(context: FileContext, path: str, after_at: int) -> bool:
-    """Return whether the entry at a path, or a directory above it, was moved or deleted after a time."""
+async def is_superseded(context: FileContext, path: str, current: Inode | None, departure: Departure) -> bool:
+    """
+    Return whether a path has been written, filled by a move, or vacated since a departure.
+
+    :param current: the entry that is at the path now.
+    """
+
+    def is_later(at: int, changed_id: str) -> bool:
+        # A time in the future can only come from a wrong clock.
+        return departure.at < at <= context.now() and changed_id not in departure.own_ids
+
+    if current is not None:
+        created_at = current.created_at if current.blob is None else written_at(current)
+        if is_later(created_at, id_of(current)):
+            return True
+    async with aclosing(_moves_and_deletions(context, departure.at)) as changes:
+        async for change in changes:
+            state = change.before if current is None else change.after
+            is_concerned = state is not None and paths.is_within(path, state.path)
+            if is_concerned and is_later(change.at, change.content_id or change.inode_id):
+                return True
+    return False
+
+
+async def _moves_and_deletions(context: FileContext, after_at: int) -> AsyncGenerator[Change, None]:
+    """Yield the moves and deletions at the end of the feed that are later than a time."""
     older_count = 0
     async with aclosing(newest_changes(context.metadata, _BATCH_ENTRIES, _MAX_ENTRIES)) as changes:
         async for change in changes:
@@ -105,13 +128,6 @@ async def _was_removed(context: FileContext, path: str, after_at: int) -> bool:
                 # The times are not sorted, because a command can wait, and the clocks of nodes differ.
                 older_count += 1
                 if older_count == _BATCH_ENTRIES:
-                    break
-            elif change.at <= context.now() and _removes(change, path):
-                return True
-    return False
-
-
-def _removes(change: Change, path: str) -> bool:
-    if change.before is None or change.kind not in (ChangeKind.MOVE, ChangeKind.DELETE):
-        return False
-    return paths.is_within(path, change.before.path)
+                    return
+            elif change.kind in (ChangeKind.MOVE, ChangeKind.DELETE):
+                yield change

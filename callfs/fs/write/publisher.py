@@ -122,6 +122,7 @@ class Publisher:
         self.recheck = recheck
         self.requester = requesters.current()  # the commit is shielded, and can outlive the request
         self._origin = requesters.origin()
+        self._began_at = context.now()
         # Without a key file, nothing is encrypted and no bucket demands it.
         self.may_be_plaintext = context.keys.path is None and not spec.must_encrypt
 
@@ -255,6 +256,10 @@ class Publisher:
         origin = self._origin
         if origin is None or not origin.has_left:
             return None
+        if (
+            self.spec.create_only
+        ):  # an earlier step of the same request, such as a rollback, may have freed the path
+            return Departure(self._began_at)
         return Departure(self.context.now() - microseconds(origin.clock.seconds() - origin.began_seconds))
 
     def apply(self, content: StoredContent) -> Awaitable[Written]:
