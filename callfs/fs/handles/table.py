@@ -493,8 +493,10 @@ class HandleTable:
     ) -> None:
         stored = chain[-1] if chain and chain[-1].path == path else None
         # Another client may have put a different file at the path of a handle.
-        etags = None if file is None or file.inode is None else (file.inode.etag or "",)
-        if etags is None and self.state.presence.has_left:
+        etags: tuple[str, ...] | None = None
+        if file is not None and file.inode is not None:
+            etags = (file.inode.etag or "",)
+        elif self.state.presence.has_left:
             etags = await self.state.presence.check(path, await self._find(path, for_removal=True))
         may_open = stored is not None and is_explicit(chain) and self._reopens(path, stored, changes.mode)
         if may_open and stored is not None:
