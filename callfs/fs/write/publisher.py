@@ -256,9 +256,8 @@ class Publisher:
         origin = self._origin
         if origin is None or not origin.has_left:
             return None
-        if (
-            self.spec.create_only
-        ):  # an earlier step of the same request, such as a rollback, may have freed the path
+        if self.spec.create_only:
+            # An earlier step of the same request, such as a rollback, may have freed the path.
             return Departure(self._began_at)
         return Departure(self.context.now() - microseconds(origin.clock.seconds() - origin.began_seconds))
 
