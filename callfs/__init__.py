@@ -18,4 +18,4 @@ Each subpackage describes its contents in its own ``__init__``. The top-level mo
 
 from __future__ import annotations
 
-__version__ = "0.7.0"
+__version__ = "0.8.0.dev0"

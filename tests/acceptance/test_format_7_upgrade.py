@@ -17,10 +17,10 @@ def _caches(node, thumbnail):
 
 
 @pytest.mark.usefixtures("needs_redis")
-def test_child_quotas_and_erasing_wait_for_the_last_node(tmp_path, released_code):
+def test_child_quotas_and_erasing_wait_for_the_last_node(tmp_path, format_6_code):
     with running_cluster(tmp_path, "redis", nodes=0) as cluster:
         older, newer = cluster.add_node(), cluster.add_node()
-        older.environment = {"PYTHONPATH": str(released_code)}
+        older.environment = {"PYTHONPATH": str(format_6_code)}
         older.start()
         newer.start()
         with Client(newer.origin, newer.keys["carol"], patience_seconds=0) as admin:
@@ -52,8 +52,8 @@ def test_child_quotas_and_erasing_wait_for_the_last_node(tmp_path, released_code
 
 
 @pytest.mark.slow
-def test_backups_continue_across_upgrades_and_a_downgrade(copies, released_code):  # noqa: F811
-    released = {"PYTHONPATH": str(released_code)}
+def test_backups_continue_across_upgrades_and_a_downgrade(copies, format_6_code):  # noqa: F811
+    released = {"PYTHONPATH": str(format_6_code)}
 
     def as_released(command, node, place):
         done = callfs(command, "-c", str(node.config_path), str(place), environment=released, folder=node.folder)

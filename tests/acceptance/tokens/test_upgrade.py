@@ -58,10 +58,10 @@ def test_postgres_has_no_signing_keys_until_all_nodes_are_upgraded(tmp_path, old
     assert "created by a newer CallFS" in old.tail()
 
 
-def test_the_previous_release_never_sees_the_claims_for_downloads(tmp_path, released_code):
+def test_release_0_6_never_sees_the_claims_for_downloads(tmp_path, format_6_code):
     def mixed(*arguments):
         cluster = RaftCluster(*arguments)
-        install(cluster.nodes[0], released_code)
+        install(cluster.nodes[0], format_6_code)
         return cluster
 
     with running_raft_cluster(tmp_path, settings=SETTINGS, make=mixed) as cluster:
