@@ -14,7 +14,7 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help run example check test test-core test-system compile-tests test-full test-variant coverage costs next-part servers \
+.PHONY: help run example check test test-core test-system compile-tests test-full test-variant coverage servers \
   compile-system-tests lint bandit format types docs screenshot \
   hooks bench simulate simulate-mutants mutants fuzz soak deb test-deb test-image package-tools clean
 
@@ -39,8 +39,8 @@ $(EXAMPLE)/node_modules/.package-lock.json: $(EXAMPLE)/package-lock.json
 WORKERS ?= $(shell expr 2 '*' $$(nproc))
 # SHARD=2/4 runs the second of four parts of the test files.
 PYTEST  := $(BIN)/python -m pytest --dist loadfile $(if $(SHARD),--shard=$(SHARD))
-# PART=2 leaves out the costly files of CI's other parts; see tests/parts.py.
-SYSTEM  := --tier system $(if $(PART),--part=$(PART))
+# HALF=1 or HALF=2 runs the critical files and half of the others, as CI does; see tests/tiers.py.
+SYSTEM  := --tier system $(if $(HALF),--half=$(HALF))
 
 check: $(VENV)/.test-installed ## lint, bandit and types
 	@$(MAKE) --no-print-directory -j2 types lint bandit
@@ -52,7 +52,7 @@ test-core:
 	@$(MAKE) --no-print-directory -j2 types lint compile-tests
 	$(PYTEST) -q -n $(WORKERS)
 
-test-system: $(VENV)/.dev-installed ## the other tests, which also need servers, clients, a browser and root: [PART=1] [SHARD=1/4]
+test-system: $(VENV)/.dev-installed ## the other tests, which also need servers, clients, a browser and root: [HALF=1] [SHARD=1/4]
 	@$(MAKE) --no-print-directory -j2 compile-system-tests bandit
 ifeq ($(shell id -u),0)
 	$(PYTEST) -q -n $(WORKERS) $(SYSTEM) --durations 10
@@ -73,9 +73,7 @@ compile-system-tests: $(VENV)/.dev-installed servers
 	@$(BIN)/python -c 'import apprise; apprise.Apprise().details()'
 	@output=$$($(PYTEST) $(SYSTEM) --collect-only -qq 2>&1) || { echo "$$output"; exit 1; }
 
-OTHER_PYTHONS ?= 3.11 3.12 3.13 3.14
-
-test-full: programs $(VENV)/.dev-installed check ## all transports, stores and seeds, lowest dependencies, other Pythons
+test-full: programs $(VENV)/.dev-installed check ## all transports, stores and seeds, and the lowest dependencies
 	@etc/dev/require awscli:aws
 	@etc/dev/require-minio $(VENV)
 	@etc/dev/require-kubernetes $(VENV)
@@ -83,23 +81,10 @@ test-full: programs $(VENV)/.dev-installed check ## all transports, stores and s
 	@etc/dev/require-windows-python $(VENV)
 	$(PYTEST) -n $(WORKERS) --tier full --durations 20
 	$(MAKE) test-variant VENV=.venv-lowest LOWEST=yes
-	@missing=; for version in $(OTHER_PYTHONS); do \
-	  if python=$$(etc/dev/find-python $$version); then \
-	    $(MAKE) test-variant VENV=.venv-$$version PYTHON=$$python || exit 1; \
-	  else missing="$$missing $$version"; fi; \
-	done; \
-	[ -z "$$missing" ] || { echo "Not tested: Python$$missing. Install them, or set OTHER_PYTHONS." >&2; exit 1; }
 
-# Other versions of the dependencies, and the bundled Python, get the core and system tests. Another Python gets the
-# core and the libraries' interfaces.
+# Other versions of the dependencies, and the bundled Python, get the core and system tests.
 test-variant: $(VENV)/.variant-installed servers
-	$(PYTEST) -n $(WORKERS) $(if $(LOWEST)$(NEWEST)$(BUNDLED),-m 'not full',--tier libraries)
-
-costs: compile-system-tests ## record the CPU time of the new and changed test files in tests/costs.json; needs root: [ONLY=path]
-	$(PYTEST) -q -n $(WORKERS) --tier system -p tests.tiers -p tests.parts -p tests.costs $(or $(ONLY),--changed-files)
-
-next-part: $(VENV)/.test-installed ## make CI run the next quarter of the costly system test files
-	@$(BIN)/python -m tests.parts
+	$(PYTEST) -n $(WORKERS) -m 'not full'
 
 TIER ?= core
 

@@ -21,7 +21,7 @@ from tests.support.examples import use_profile
 from tests.support.forking import initial_environment
 from tests.support.postgres import end_shared_servers
 
-pytest_plugins = ["tests.tiers", "tests.parts", "tests.support.minio"]
+pytest_plugins = ["tests.tiers", "tests.support.minio"]
 
 use_profile()
 reuse_large_buffers()

@@ -1,10 +1,12 @@
 """The selection of tests: CI runs each test once, and the core tier imports only its own files."""
 
 import argparse
-import json
+import os
 import shutil
 import subprocess
 import sys
+from collections import Counter
+from fnmatch import fnmatch
 from itertools import combinations, product
 
 import pytest
@@ -24,27 +26,35 @@ def test_variant(): ...
 
 
 def test_the_listed_files_exist():
-    names = [name for each in tiers.LISTS.values() for name in each]
-    assert [name for name in names if not (tiers.LISTS_PATH.parent / name).exists()] == []
+    names = tiers.all_files()
+    assert names >= tiers.CORE_FILES
+    assert [each for each in tiers.LISTS["critical"] if not any(fnmatch(name, each) for name in names)] == []
+
+
+def test_ci_always_runs_the_previous_release():
+    fixture = "released_" + "code"
+    users = {name for name in tiers.all_files() if fixture in (tiers.LISTS_PATH.parent / name).read_text()}
+    assert users
+    assert [name for name in users if not tiers.is_critical(name)] == []
 
 
 @pytest.mark.parametrize(
     ("arguments", "expected"),
     [
         ("", "core:plain"),
-        ("--tier system", "core:server library:plain library:server other:plain other:server"),
-        ("--tier libraries", "core:plain library:plain library:server"),
-        (".", "core:plain library:plain other:plain"),
-        ("--tier system --shard 1/2", "other:plain other:server"),
-        ("--tier system --shard 2/2", "core:server library:plain library:server"),
-        ("test_other.py", "other:plain other:server other:variant"),
+        ("--tier system", "core:server crash:plain crash:server rest:plain rest:server"),
+        (".", "core:plain crash:plain rest:plain"),
+        ("--tier system --shard 1/2", "rest:plain rest:server"),
+        ("--tier system --shard 2/2", "core:server crash:plain crash:server"),
+        ("--tier system --half 1", "crash:plain crash:server rest:plain rest:server"),
+        ("--tier system --half 2", "core:server crash:plain crash:server"),
+        ("test_rest.py", "rest:plain rest:server rest:variant"),
     ],
 )
 def test_tiers(tmp_path, arguments, expected):
     shutil.copy(tiers.__file__, tmp_path)
-    (tmp_path / "tiers.toml").write_text('core = ["test_core.py"]\nlibraries = ["test_library.py"]')
-    (tmp_path / "costs.json").write_text('{"test_other.py": 9, "test_core.py": 2, "test_removed.py": 99}')
-    for name in ("core", "library", "other"):
+    (tmp_path / "tiers.toml").write_text('core = ["test_core.py"]\ncritical = ["*crash*"]')
+    for name in ("core", "crash", "rest"):
         (tmp_path / f"test_{name}.py").write_text(SAMPLE)
     options = f"--disable-plugin-autoload -p tiers --collect-only -qs {arguments}".split()
     lines = subprocess.check_output(
@@ -56,14 +66,25 @@ def test_tiers(tmp_path, arguments, expected):
 
 
 @pytest.mark.parametrize("count", [1, 2, 4, 8])
-def test_every_file_is_in_one_shard_and_the_shards_cost_the_same(count):
-    names = sorted(tiers.all_files())
-    costs = json.loads(tiers.COSTS_PATH.read_text())
-    shards = tiers.divide(names, costs, count)
-    assert sorted(name for shard in shards for name in shard) == names
-    assert tiers.divide(reversed(names), costs, count) == shards
-    totals = [sum(costs.get(name, 0) for name in shard) for shard in shards]
-    assert max(totals) < 1.1 * min(totals)
+def test_every_file_is_in_one_shard_and_the_shards_have_similar_sizes(count):
+    sizes = Counter(tiers.shard_of(name, count) for name in tiers.all_files())
+    assert sorted(sizes) == list(range(1, count + 1))
+    assert max(sizes.values()) < 2 * min(sizes.values())
+
+
+@pytest.mark.tools
+def test_the_commit_chooses_the_half(tmp_path):
+    (tmp_path / ".ci").mkdir()
+    shutil.copy(tiers.LISTS_PATH.parents[1] / ".ci/run", tmp_path / ".ci")
+    (tmp_path / "Makefile").write_text("test test-system:\n\t@echo $@ $(HALF)\n")
+    git = ["git", "-C", tmp_path, "-c", "user.name=test", "-c", "user.email=test@example.org"]
+    subprocess.run([*git, "init", "--quiet"], check=True)
+    halves = set()
+    while halves != {1, 2}:
+        subprocess.run([*git, "commit", "--quiet", "--allow-empty", "--message", "another"], check=True)
+        halves.add(half := int(subprocess.check_output([*git, "rev-parse", "HEAD"]), 16) % 2 + 1)
+        output = subprocess.check_output(["bash", tmp_path / ".ci/run"], env={"PATH": os.defpath}, text=True)
+        assert output == f"test\ntest-system {half}\n"
 
 
 @pytest.mark.parametrize("text", ["0/4", "5/4", "1/0", "2", "a/b", "1/2/3", "-1/2"])

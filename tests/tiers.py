@@ -7,7 +7,6 @@ Tier       Command                Tests
 unmarked   ``pytest DIRECTORY``   Those without a marker below. They need only Python and an ordinary user.
 core       ``make test``          The unmarked ones in the core files of ``tiers.toml``.
 system     ``make test-system``   All others, except those marked ``full``.
-libraries  ``make test-variant``  The core tier, and the tests of the libraries in ``tiers.toml``.
 all        ``pytest FILE``        Every test.
 full       ``make test-full``     Every test, with more transports, more seeds and larger data.
 =========  =====================  =========================================================================
@@ -16,20 +15,21 @@ Besides its own markers, a test gets the marker ``NAME`` if one of its fixtures 
 marker ``postgres`` or ``redis`` if it has a parameter with that value. The markers in
 :data:`CONDITIONAL` mark a part of a test or class as ``full``.
 
-``--shard i/n`` divides the files of a tier into ``n`` parts of similar cost, and imports and runs only part ``i``.
-CI runs a rotating selection of the system tier instead; see ``parts.py``.
+``--shard i/n`` divides the files of a tier into ``n`` shards by a hash of their names, and imports and runs only
+shard ``i``. ``--half i`` runs shard ``i`` of two, and also the critical files in ``tiers.toml``, as CI does.
 """
 
 from __future__ import annotations
 
 import argparse
-import json
+import hashlib
 import os
 import re
 import subprocess
 import sys
 import tomllib
 from collections import Counter
+from fnmatch import fnmatch
 from functools import cache
 from pathlib import Path
 
@@ -55,18 +55,12 @@ LISTS_PATH = Path(__file__).with_suffix(".toml")
 LISTS = tomllib.loads(LISTS_PATH.read_text())
 CORE_FILES = frozenset(LISTS["core"])
 
-COSTS_PATH = LISTS_PATH.with_name("costs.json")
-"""The CPU seconds of each file in the system tier; see ``costs.py``."""
-_MIN_FILE_SECONDS = 1.0
-"""The least cost of a file for sharding, which also spreads the files that have no recorded cost."""
-
 _GROUPS = {"core": "are in the core tier", "unmarked": "need only Python", **SYSTEM, **MARKERS}
 """Every test is in exactly one of these groups."""
 _TIERS = {
     "unmarked": {"core", "unmarked"},
     "core": {"core"},
     "system": {"unmarked", *SYSTEM},
-    "libraries": {"core"},
     "all": set(_GROUPS),
     "full": set(_GROUPS),
 }
@@ -115,14 +109,14 @@ def _requirement(name):
 globals().update({f"needs_{name}": _requirement(name) for name in SYSTEM})
 
 
-def divide(names, costs, count):
-    """Return ``count`` sets of file names with similar total costs. Every machine computes the same sets."""
-    shards, totals = [set() for _ in range(count)], [0.0] * count
-    for name in sorted(names, key=lambda name: (-costs.get(name, 0), name)):
-        cheapest = totals.index(min(totals))
-        shards[cheapest].add(name)
-        totals[cheapest] += max(costs.get(name, 0), _MIN_FILE_SECONDS)
-    return shards
+def shard_of(name, count):
+    """Return the number of a file's shard. It depends only on the name, so other files never change it."""
+    return int.from_bytes(hashlib.sha256(name.encode()).digest()) % count + 1
+
+
+def is_critical(name):
+    """Return whether a file runs in both halves."""
+    return any(fnmatch(name, pattern) for pattern in LISTS["critical"])
 
 
 def parse_shard(text):
@@ -133,14 +127,21 @@ def parse_shard(text):
     return int(match[1]), int(match[2])
 
 
-def _files_of_other_shards(number, count):
+def _files_of_other_shards(config):
     names = {name_of(path) for path in LISTS_PATH.parent.rglob("test_*.py") if not _is_ignored(path)}
-    return names - divide(names, json.loads(COSTS_PATH.read_text()), count)[number - 1]
+    others = set()
+    if shard := config.getoption("shard"):
+        number, count = shard
+        others |= {name for name in names if shard_of(name, count) != number}
+    if half := config.getoption("half"):
+        others |= {name for name in names if shard_of(name, 2) != half and not is_critical(name)}
+    return others
 
 
 def pytest_addoption(parser):
     parser.addoption("--tier", choices=list(_TIERS), help="the tests to run; see tests/tiers.py")
-    parser.addoption("--shard", type=parse_shard, metavar="i/n", help="run only part i of n of the tier's files")
+    parser.addoption("--shard", type=parse_shard, metavar="i/n", help="run only shard i of n of the tier's files")
+    parser.addoption("--half", type=int, choices=(1, 2), help="run only the critical files and half of the others")
 
 
 def _default_tier(config):
@@ -154,20 +155,13 @@ def _default_tier(config):
 def pytest_configure(config):
     global selected
     selected = config.getoption("tier") or _default_tier(config)
-    shard = config.getoption("shard")
-    config.stash[_OTHER_SHARDS] = _files_of_other_shards(*shard) if shard else set()
+    config.stash[_OTHER_SHARDS] = _files_of_other_shards(config)
     for line in (*(f"{name}: tests that {meaning}" for name, meaning in MARKERS.items()), *CONDITIONAL):
         config.addinivalue_line("markers", line)
 
 
-def _is_selected_for_its_library(path):
-    return selected == "libraries" and name_of(path).startswith(tuple(LISTS["libraries"]))
-
-
 def _is_ignored(path):
-    if selected not in ("core", "libraries") or not path.match("test_*.py"):
-        return False
-    return name_of(path) not in CORE_FILES and not _is_selected_for_its_library(path)
+    return selected == "core" and path.match("test_*.py") and name_of(path) not in CORE_FILES
 
 
 def pytest_ignore_collect(collection_path, config):
@@ -206,7 +200,7 @@ def pytest_collection_modifyitems(config, items):
     left_out = {}
     for item in items:
         group = _group(item)
-        if group not in _TIERS[selected] and (group == "full" or not _is_selected_for_its_library(item.path)):
+        if group not in _TIERS[selected]:
             left_out[item] = group
     items[:] = [item for item in items if item not in left_out]
     config.hook.pytest_deselected(items=list(left_out))

@@ -410,7 +410,6 @@ def test_it_can_be_repeated_after_a_crash(start_daemon):
 
 
 @pytest.mark.parametrize("kind", ["postgres", "redis", "raft"])
-@pytest.mark.full_if(kind=["postgres", "redis"])
 def test_a_node_that_was_down_erases_its_part(tmp_path, kind):
     options = {"settings": SETTINGS}
     running = (

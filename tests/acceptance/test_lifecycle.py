@@ -99,7 +99,6 @@ class TestTermination:
         daemon.start()
         assert not daemon.client().exists("/f")
 
-    @pytest.mark.full_if(attempt=[2, 3])
     @pytest.mark.parametrize("attempt", range(4))
     def test_under_load(self, start_daemon: StartDaemon, attempt: int) -> None:
         """A signal that comes in the middle of whatever the daemon does, its own logging included, ends it."""

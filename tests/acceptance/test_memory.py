@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 
 MIB = 1 << 20
 TRANSFERS = 8
-EACH_MIB = sized(24, 128)
+EACH_MIB = sized(48, 128)
 PIECE = bytes(range(256)) * 4096
 
 
@@ -43,7 +43,7 @@ def download(daemon: Daemon, number: int) -> int:
     return digest
 
 
-@pytest.mark.full_if(kind=["coded", "encrypted"])
+@pytest.mark.full_if(kind="coded and encrypted")
 @pytest.mark.parametrize("kind", ["plain", "coded", "encrypted", "coded and encrypted"])
 def test_large_transfers_at_once(start_daemon: StartDaemon, kind: str, tmp_path) -> None:
     """

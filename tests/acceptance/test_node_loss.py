@@ -145,7 +145,6 @@ def restart_while_writing(ledger, node, others):
 
 
 @pytest.mark.parametrize("kind", ["raft", "postgres"])
-@pytest.mark.full_if(kind="postgres")
 def test_one_node_after_another(kind, tmp_path, request):
     with ExitStack() as stack:
         settings = {"limits": ROOMY_LIMITS, **WITH_SFTP}

@@ -17,7 +17,6 @@ from tests.support.http2 import HTTP2Wire
 from tests.support.procfs import memory_bytes, open_files
 from tests.support.waiting import eventually, stays
 from tests.support.websocket import WebSocket, websocket_target
-from tests.tiers import sized
 
 pytestmark = pytest.mark.slow
 
@@ -86,7 +85,6 @@ def store(node, query=""):
 
 
 @pytest.mark.parametrize("secure", [False, True])
-@pytest.mark.full_if(secure=True)
 def test_a_local_file(start_daemon, secure):
     node = start_daemon(SMALL_NODE, secure=secure)
     store(node)
@@ -101,7 +99,6 @@ def test_shards(start_daemon):
 
 @pytest.mark.moto
 @pytest.mark.parametrize("is_encrypted", [False, True])
-@pytest.mark.full_if(is_encrypted=False)
 def test_an_object_in_a_bucket(start_daemon, new_bucket, tmp_path, is_encrypted):
     node = start_daemon(merged(SMALL_NODE, new_bucket().settings()))
     if is_encrypted:
@@ -206,5 +203,5 @@ def test_a_closed_connection_frees_its_buffers_without_the_collector(start_daemo
             wait_for_gauge(node, "callfs_http_requests_in_progress", 1)
         return memory_bytes(node.pid)
 
-    before, rounds = leave_early(2), sized(5, 10)
+    before, rounds = leave_early(2), 10
     assert leave_early(rounds) - before < rounds * 20 * 100_000  # each connection had buffers of about 600 kB

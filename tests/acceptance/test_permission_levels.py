@@ -168,8 +168,6 @@ def check_level(client, level, exceptions, alice, carol, shared, make_own):
 @pytest.mark.parametrize("level", [READ, APPEND, WRITE, MANAGE], ids=lambda level: level.label)
 class TestLevels:
     @pytest.mark.parametrize(("user", "subject"), [("rita", "group:team"), ("bob", "user:bob")])
-    @pytest.mark.full_if(user="rita", level=[APPEND, WRITE])
-    @pytest.mark.full_if(user="bob", level=[READ, MANAGE])
     def test_grant(self, connect, alice, carol, home, shared, level, user, subject):
         client, own = connect(user), carol.made(f"{home}-own")
         grant(carol, own, subject, MANAGE)
@@ -179,8 +177,6 @@ class TestLevels:
         )
 
     @pytest.mark.parametrize("user", ["alice", "carol"])
-    @pytest.mark.full_if(user="alice", level=MANAGE)
-    @pytest.mark.full_if(user="carol", level=[APPEND, WRITE])
     def test_key(self, connect, alice, carol, shared, level, user):
         client = connect(user, level=level.label, path=shared)
         # An upload link never has administrator permissions.
@@ -190,8 +186,6 @@ class TestLevels:
         )
 
     @pytest.mark.parametrize("user", ["alice", "carol"])
-    @pytest.mark.full_if(user="alice", level=[READ, MANAGE])
-    @pytest.mark.full_if(user="carol", level=[APPEND, WRITE])
     def test_ssh_key(self, connect, alice, carol, shared, level, user):
         client = connect(user, ssh=True, level=level.label, path=shared)
         check_level(

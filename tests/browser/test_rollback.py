@@ -60,7 +60,7 @@ def periods(page):
     return page.get_by_role("list", name="Periods").locator("> li")
 
 
-@pytest.mark.parametrize("who", ["dana, from laptop", pytest.param("Everybody", marks=pytest.mark.full)])
+@pytest.mark.parametrize("who", ["dana, from laptop", "Everybody"])
 def test_the_timeline_finds_the_start_of_gradual_damage(page, office, team, who):
     key = office.dana.create_key(label="laptop")
     photos = {f"{team}/<i>{number}.jpg": b"photo %d" % number for number in range(8)}

@@ -3,8 +3,7 @@ One store's life on the manual alone: it moves, grows, tiers to a bucket, change
 Meanwhile, a restored copy is forgotten, and the old machine is switched on again. Both keep sending their backups.
 
 After each step, the scheduled backup runs. The status must then be calm, and a spare machine without a bucket must
-get every file and version back from the off-site repository. Outside the full tier, the store stays on one node,
-and is restored only after the last two steps.
+get every file and version back from the off-site repository.
 """
 
 from __future__ import annotations
@@ -132,7 +131,7 @@ class Life:
 
     def restart_in_turn(self):
         for node in self.nodes:
-            node.run(block("operate", "--reserve") if len(self.nodes) > 1 else "systemctl restart callfs")
+            node.run(block("operate", "--reserve"))
 
     def tier(self):
         self.providers = {"old": self.new_machine("10.0.0.30"), "new": self.new_machine("10.0.0.31")}
@@ -181,15 +180,13 @@ class Life:
         self.providers["new"].run("kill $!")
 
 
-@pytest.mark.full_if(is_thorough=True)
-@pytest.mark.parametrize("is_thorough", [False, True])
-def test_a_store_changes_its_shape(request, new_machine, is_thorough):
-    life = Life(request, is_encrypted=is_thorough, rounds=10 if is_thorough else 1)
-    growth = [life.grow] if is_thorough else []
-    for step in (life.set_up, life.move, *growth, life.tier, life.change_the_provider, life.recall):
+@pytest.mark.parametrize(("is_encrypted", "rounds"), [(False, 1), pytest.param(True, 10, marks=pytest.mark.full)])
+def test_a_store_changes_its_shape(request, new_machine, is_encrypted, rounds):
+    life = Life(request, is_encrypted, rounds)
+    for step in (life.set_up, life.move, life.grow, life.tier, life.change_the_provider, life.recall):
         step()
         life.work_and_check()
-        if step == life.change_the_provider or (is_thorough and step != life.recall):
+        if step != life.recall:
             life.check_restore()
     life.retired.run("systemctl start callfs; echo stale | callfs put - /from-the-old-machine")
     life.let_back_up(life.forgotten, life.retired)

@@ -127,7 +127,6 @@ def target(request, daemon, files, home, tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("seed", tiers.slow_after(1, SEEDS))
-@pytest.mark.full_if(seed=[1, 2])
 def test_the_target_converges_despite_races_kills_and_outages(seed, files: Client, home, target, monkeypatch):
     chance = random.Random(seed)
     source, send = Source(files, f"{home}/main", chance), ConnectionPool.send
@@ -179,7 +178,6 @@ def test_the_target_converges_despite_races_kills_and_outages(seed, files: Clien
 
 
 @pytest.mark.parametrize("seed", tiers.slow_after(1, SEEDS))
-@pytest.mark.full_if(seed=[1, 2])
 def test_private_content_is_never_readable_in_the_target(seed, files: Client, home, target, monkeypatch):
     chance = random.Random(seed)
     source, send = Source(files, f"{home}/main", chance), ConnectionPool.send

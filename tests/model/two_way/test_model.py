@@ -16,7 +16,7 @@ from tests.model.two_way.world import Violation
 
 __all__ = ["alice", "daemon", "daemon_share", "home", "secure_share", "transport", "worker_share"]
 
-_SEEDS = chosen_seeds(range(100))
+_SEEDS = chosen_seeds(range(200))
 _SEEDS_PER_TEST = 300
 _MAX_SEARCH = 5000
 
@@ -29,7 +29,7 @@ def test_the_rules_hold(first, world):
 
 
 @pytest.mark.parametrize(
-    "seed", [4, *(pytest.param(seed, marks=pytest.mark.full) for seed in range(20) if seed != 4)]
+    "seed", [0, 4, *(pytest.param(seed, marks=pytest.mark.full) for seed in range(1, 20) if seed != 4)]
 )
 def test_a_crash_at_each_step(seed):
     (undisturbed := MemoryWorld(seed)).run(ticks=8)
