@@ -1,10 +1,7 @@
 # Development tasks. `make help` lists them.
 
-# Prefer Python 3.15, which the self-contained file has, if there is a compiler for zfec. The next choice is the
-# distribution's interpreter, on which the Debian package runs.
-USABLE := -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null
-PYTHON ?= $(shell command -v gcc >/dev/null && etc/dev/find-python 3.15 \
-  || { /usr/bin/python3 $(USABLE) && echo /usr/bin/python3; } || echo python3)
+PYTHON_VERSION := $(file < .python-version)
+PYTHON ?= $(shell etc/dev/find-python $(PYTHON_VERSION) || echo python3)
 VENV   ?= .venv
 BIN    := $(VENV)/bin
 DEV    := .dev
@@ -340,12 +337,12 @@ $(BIN)/uv: | $(VENV)/bin/python
 .PHONY: lock
 # The dry runs check that every dependency except zfec has wheels for every supported system.
 lock: $(BIN)/uv ## update the locked dependencies from setup.cfg: [UPGRADE=all] [UPGRADE=name]
-	$(UV) pip compile setup.cfg --universal --python-version 3.11 --generate-hashes --output-file $(LOCK) \
+	$(UV) pip compile setup.cfg --universal --python-version $(PYTHON_VERSION) --generate-hashes --output-file $(LOCK) \
 	  --custom-compile-command 'make lock' $(if $(filter all,$(UPGRADE)),--upgrade,$(UPGRADE:%=--upgrade-package %))
-	for machine in x86_64 aarch64; do for version in 3.11 3.12 3.13 3.14 3.15; do \
+	for machine in x86_64 aarch64; do \
 	  $(UV) pip install --dry-run --reinstall --python $(BIN)/python --only-binary :all: --no-binary zfec -r $(LOCK) \
-	    --python-platform $$machine-manylinux_2_36 --python-version $$version || exit 1; \
-	done; done
+	    --python-platform $$machine-manylinux_2_36 --python-version $(PYTHON_VERSION) || exit 1; \
+	done
 
 # pip cannot mix requirements with and without hashes. The locked dependencies are therefore installed first, and
 # constraints without hashes keep the later installations from replacing them.
