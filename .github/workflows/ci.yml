@@ -26,11 +26,11 @@ jobs:
       # The system tests create namespaces, loop devices and overlays, whose upper layer cannot be on another overlay.
       options: --init --privileged --volume /dev:/dev --volume /tmp
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
           fetch-depth: 0 # the tests run earlier releases
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: mamba-org/setup-micromamba@v2 # for etc/dev/require-rclone
+      - uses: mamba-org/setup-micromamba@v3 # for etc/dev/require-rclone
         if: matrix.target == 'test-system'
       - run: make ${{ matrix.target }} SHARD=${{ matrix.shard }}

@@ -21,12 +21,12 @@ jobs:
       # See ci.yml.
       options: --init --privileged --volume /dev:/dev --volume /tmp
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
           fetch-depth: 0 # the tests run earlier releases
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: mamba-org/setup-micromamba@v2 # for rclone, MinIO, Kubernetes and the other Pythons
+      - uses: mamba-org/setup-micromamba@v3 # for rclone, MinIO, Kubernetes and the other Pythons
       - name: Install the other Python versions
         run: |
           for version in 3.12 3.13 3.14 3.15; do
@@ -48,12 +48,12 @@ jobs:
       # See ci.yml.
       options: --init --privileged --volume /dev:/dev --volume /tmp
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
           fetch-depth: 0 # the tests run earlier releases
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: mamba-org/setup-micromamba@v2 # for etc/dev/require-rclone
+      - uses: mamba-org/setup-micromamba@v3 # for etc/dev/require-rclone
       - run: make test-newest SHARD=${{ matrix.shard }}
 
   audit:
@@ -61,7 +61,7 @@ jobs:
     timeout-minutes: 15
     container: buildpack-deps:bookworm
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - run: make audit

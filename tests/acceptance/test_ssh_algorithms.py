@@ -201,7 +201,7 @@ def test_jsch_with_an_rsa_key(default, legacy, uploads, tmp_path):
 
 @pytest.mark.tools
 def test_ssh2_exits_normally_after_its_upload(default, uploads):
-    modules = str(node_modules("1.17.0", "ssh2"))
+    modules = str(node_modules("2.0.0", "ssh2"))
     assert uploads(
         default, lambda to: ["node", "-e", SSH2_PROGRAM, to.port, to.identity, to.target], NODE_PATH=modules
     )

@@ -15,7 +15,7 @@ from tests.support.npm import node_modules
 from tests.support.sftp import Sftp, trusting_options
 from tests.support.waiting import eventually
 
-_SSH2_VERSION = "1.17.0"
+_SSH2_VERSION = "2.0.0"
 _SSH2_PROGRAM = """
 const [port, username, identity, method, source, target] = process.argv.slice(1);
 const client = new (require("ssh2").Client)();

@@ -28,7 +28,7 @@ def run(root, *command):
 
 
 def lint_errors(root, names):
-    biome = package_file("@biomejs/biome", "2.6.12", "bin/biome")
+    biome = package_file("@biomejs/biome", "2.6.13", "bin/biome")
     done = run(root, "node", biome, "lint", "--error-on-warnings", "--colors=off", *names)
     return [done.stdout] if done.returncode else []
 

@@ -17,7 +17,7 @@ _TOO_WIDE = """() => [document.documentElement, ...document.querySelectorAll("ma
 def assert_accessible(page, schemes=("dark", "light")):
     """Assert that the page has no serious violation in these color schemes, and does not scroll sideways."""
     if not page.evaluate("'axe' in window"):
-        page.evaluate(package_file("axe-core", "4.14.1", "axe.min.js").read_text())
+        page.evaluate(package_file("axe-core", "4.14.2", "axe.min.js").read_text())
         page.evaluate(_DISABLE_LESSER_RULES)
     for scheme in schemes:
         # The schemes differ only in their colors.

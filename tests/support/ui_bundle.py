@@ -23,5 +23,5 @@ def bundle():
             path = Path(directory, name)
             path.parent.mkdir(exist_ok=True)
             path.write_bytes(file.content.replace(b"import.meta.url", own_url))
-        esbuild = package_file("esbuild", "0.25.12", "bin/esbuild")
+        esbuild = package_file("esbuild", "0.28.2", "bin/esbuild")
         return subprocess.check_output([esbuild, "app.js", "--bundle", "--format=esm"], cwd=directory)

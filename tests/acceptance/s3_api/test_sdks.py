@@ -151,7 +151,7 @@ def test_aws_sdk_for_javascript(daemon, name, tmp_path):
     environment = {
         "PATH": os.environ["PATH"],
         "HOME": str(tmp_path),
-        "NODE_PATH": str(node_modules("3.1184.0", *(f"@aws-sdk/{each}" for each in packages))),
+        "NODE_PATH": str(node_modules("3.1203.0", *(f"@aws-sdk/{each}" for each in packages))),
         "AWS_EC2_METADATA_DISABLED": "true",
         "AWS_ENDPOINT_URL": s3_endpoint(daemon),
         "AWS_REGION": "auto",
