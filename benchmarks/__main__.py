@@ -1,7 +1,5 @@
 """Runs the daemon benchmarks in sequence: ``python -m benchmarks [--quick] [--only NAME] [DIRECTORY]``."""
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """Compares later starts of the self-contained file with those of this virtual environment. Lower is better."""
 
-from __future__ import annotations
-
 import platform
 import subprocess
 import sys

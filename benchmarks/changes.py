@@ -1,7 +1,5 @@
 """Measures how quickly the change feed delivers a change to a reader on another node."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

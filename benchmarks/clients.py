@@ -1,7 +1,5 @@
 """Low-overhead HTTP clients. They use raw sockets so that the server dominates the measurement."""
 
-from __future__ import annotations
-
 import contextlib
 import mmap
 import re

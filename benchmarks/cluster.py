@@ -5,8 +5,6 @@ Over plain TCP, a proxied download uses ``splice``. With TLS on either connectio
 through Python.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from functools import partial

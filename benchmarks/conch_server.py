@@ -4,8 +4,6 @@ A minimal SFTP server of stock Conch classes: ``python -m benchmarks.conch_serve
 It discards written data and serves zeros, so it shows the cost of Conch alone. It keeps only each file's size.
 """
 
-from __future__ import annotations
-
 import socket
 import stat
 import sys

@@ -1,7 +1,5 @@
 """Compares the elapsed time and the CPU time that several servers take for the same work."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Measures how the cost of an application's requests depends on the number of its customers. Lower is better."""
 
-from __future__ import annotations
-
 import random
 import secrets
 import time

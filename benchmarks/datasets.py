@@ -1,7 +1,5 @@
 """Fills metadata stores with many files by importing an export file that every version of CallFS can read."""
 
-from __future__ import annotations
-
 import hashlib
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Compares the CPU time of commands on a very deep tree with that of the last release. Lower is better."""
 
-from __future__ import annotations
-
 import resource
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Measures the command line, fsspec and the Python client over a link with a round trip of 80 ms."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

@@ -1,7 +1,5 @@
 """Compares uploads over TLS at 80 ms with nginx, MinIO and the last release. The hard disk needs root."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Mapping
 from dataclasses import replace

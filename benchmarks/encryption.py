@@ -1,7 +1,5 @@
 """Compares the CPU time of a node that encrypts with that of one that does not. Lower is better."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import time

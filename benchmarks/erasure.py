@@ -1,7 +1,5 @@
 """Measures 4 + 2 erasure coding on one node, against a bare loop that does the same work and with lost shards."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import socket

@@ -1,7 +1,5 @@
 """Benchmark results: a ratio and its variation between rounds."""
 
-from __future__ import annotations
-
 import os
 import statistics
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """A Garage cluster on loopback that keeps two copies, and syncs both its metadata and its data."""
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 import subprocess

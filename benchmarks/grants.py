@@ -1,7 +1,5 @@
 """Measures how the time of a search or listing depends on the number of a user's grants."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager

@@ -1,7 +1,5 @@
 """Compares a node on a hard disk that spins down with the last release and with MinIO. This needs root."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import os

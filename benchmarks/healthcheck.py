@@ -1,7 +1,5 @@
 """Compares the CPU time of ``callfs healthcheck`` with that of the last release. Lower is better."""
 
-from __future__ import annotations
-
 import configparser
 import contextlib
 import resource

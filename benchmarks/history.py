@@ -1,7 +1,5 @@
 """Measures what the history costs: deleting, restoring and renaming trees, and large purges."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 import statistics

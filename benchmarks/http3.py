@@ -1,7 +1,5 @@
 """Compares one large HTTP/3 download with a minimal server built on the same library."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import subprocess

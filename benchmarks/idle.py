@@ -1,7 +1,5 @@
 """Compares an idle Raft cluster of three nodes with the last release: its CPU time, its writes and its failover."""
 
-from __future__ import annotations
-
 import contextlib
 import statistics
 import time

@@ -5,8 +5,6 @@ The source is in the page cache. A small file passes through the command, a work
 whereas ``cp`` needs a few system calls.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import random

@@ -4,8 +4,6 @@ Measures the cost of verifying downloads.
 A verified download reads each chunk once for its CRC before ``sendfile`` sends it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

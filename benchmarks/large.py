@@ -1,7 +1,5 @@
 """Compares single large transfers with nginx."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

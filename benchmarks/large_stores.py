@@ -1,7 +1,5 @@
 """Compares the cost of requests in a store with millions of files and in one with 10,000. Lower is better."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

@@ -4,8 +4,6 @@ Times the lists of the CLI and the web UI with one match among many other items,
 Each version writes its own data. Requires a Git checkout.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from base64 import b64encode

@@ -1,7 +1,5 @@
 """Measures the daemon's memory use during many concurrent large uploads and downloads."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Compares HTTP/2 with HTTP/1.1 for an upload through the nginx block of ``callfs setup``, at 80 ms."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping

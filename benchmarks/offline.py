@@ -5,8 +5,6 @@ Both versions run on the same stopped store, which the released version has crea
 Requires a Git checkout.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

@@ -5,8 +5,6 @@ Each node has TLS, a cgroup of 512 MiB and default settings, apart from a long `
 are customers with tokens. Requires a Git checkout, an idle machine, and the right to create cgroups.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

@@ -1,7 +1,5 @@
 """Compares the time to list one page of a large directory with that of a small directory."""
 
-from __future__ import annotations
-
 import json
 import statistics
 import time

@@ -1,7 +1,5 @@
 """Scrolls through a folder of photos without cached thumbnails, while the same browser transfers files."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import closing

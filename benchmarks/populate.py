@@ -5,8 +5,6 @@ The result is a store whose files were written long ago: the usage totals includ
 the change feed. Only the layout of format 3 is used, so the store remains usable by the version that created it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import mimetypes
 import random

@@ -1,7 +1,5 @@
 """Measures 1 KiB GETs on three Raft nodes, through a node that has no copy of the files. They are not inline."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """A three-node Raft cluster with a load generator for each node."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Measures the read cache with MinIO at a distance of 40 ms, beside a node without it and the node's own disk."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

@@ -4,8 +4,6 @@ Measures replicated writes on three nodes that share one disk, with default sett
 Replicating a small write adds a metadata read, a request to a peer and a second file on disk.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 import time

@@ -5,8 +5,6 @@ The CPU time is that of the daemon's processes, without a PostgreSQL or Redis se
 idle machine.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -4,8 +4,6 @@ Compares the server's CPU time and memory for undisturbed SFTP uploads with thos
 Like :mod:`benchmarks.released`, it alternates short rounds on several pairs of new nodes.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import shutil

@@ -5,8 +5,6 @@ The repair rebuilds all copies of a node whose blobs were lost, from the moment 
 also reports wall times, for sizing. The scrubber's rate limit is lifted; repair has none.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

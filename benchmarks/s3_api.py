@@ -4,8 +4,6 @@ Compares the S3 API with the REST API of the same daemon, and with MinIO if it i
 Requests are signed in advance as boto3 signs them over plain HTTP, with the body's SHA-256 and a CRC32.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import hashlib

@@ -8,8 +8,6 @@ The rounds go to the nodes in turn, and the objects were uploaded through all of
 therefore come from a node without a copy, unless the content is inline.
 """
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import sys

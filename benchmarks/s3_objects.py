@@ -1,7 +1,5 @@
 """Compares ordinary S3 work on a newly installed node with MinIO and the last release."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from functools import partial

@@ -4,8 +4,6 @@ Ordinary S3 work, as s5cmd does it with 16 workers.
 The client's files are in memory, so only the servers use the disk.
 """
 
-from __future__ import annotations
-
 import contextlib
 import filecmp
 import itertools

@@ -1,7 +1,5 @@
 """Measures an editor's save by rename in a small and in a large directory. Lower is better."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections.abc import Iterator

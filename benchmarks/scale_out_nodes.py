@@ -6,8 +6,6 @@ is limited by its connection pool. The result shows whether nodes wait for each 
 sustain. Two controls must hold: twice the clients make one node no faster, and the machine has CPU time to spare.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections import Counter

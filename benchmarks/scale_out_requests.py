@@ -4,8 +4,6 @@ Counts what requests cost in PostgreSQL and in the bucket, beside the last relea
 SQL round trips include those of the background jobs that run meanwhile. Bytes include the HTTP headers.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import statistics

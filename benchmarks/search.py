@@ -1,7 +1,5 @@
 """Compares searches by name in a large store with those of the last release. Higher is better."""
 
-from __future__ import annotations
-
 import statistics
 import time
 from collections.abc import Iterator

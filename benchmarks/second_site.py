@@ -1,7 +1,5 @@
 """Measures ``callfs sync --watch`` between two servers: the delay of a change, the memory, and a large rename."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

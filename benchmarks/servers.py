@@ -1,7 +1,5 @@
 """Starts the daemon, nginx and other servers, each as a separate process on loopback."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

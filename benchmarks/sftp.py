@@ -1,7 +1,5 @@
 """Measures SFTP: large and small transfers beside other servers, the node's memory, and the delay of HTTP GETs."""
 
-from __future__ import annotations
-
 import filecmp
 import itertools
 import os

@@ -1,7 +1,5 @@
 """Starts CallFS, a minimal Conch server and OpenSSH's sshd on loopback, and drives them with OpenSSH's ``sftp``."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import subprocess

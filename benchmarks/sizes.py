@@ -6,8 +6,6 @@ Two daemons run side by side, one with FILES files (500,000 by default) and one 
 disk.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 import sys

@@ -1,7 +1,5 @@
 """Measures the rate of writes that each take a large part of the measured time, which wrk would misjudge."""
 
-from __future__ import annotations
-
 import secrets
 import time
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Compares requests for 1 KiB files with nginx, MinIO and SeaweedFS, and PUTs also with the last release."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import random

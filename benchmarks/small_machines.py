@@ -1,7 +1,5 @@
 """Measures memory under slow clients, beside the last release and MinIO. Lower is better."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import random
@@ -176,7 +174,7 @@ def _run_limited(
                 with rush_hour(node, photos, _SLOW_TRANSFERS, _UPLOAD_BYTES, front_end) as views:
                     outcome = f"{list(views.values()).count(200)} of {len(views)} thumbnails"
                 time.sleep(_SETTLE_SECONDS)
-            except (AssertionError, OSError, EOFError, http.client.HTTPException):
+            except AssertionError, OSError, EOFError, http.client.HTTPException:
                 if not may_fail:
                     raise
                 outcome = "requests failed"

@@ -1,7 +1,5 @@
 """Compares the rates of an application's small reads with the last release, SeaweedFS and MinIO."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from collections.abc import Iterator, Mapping, Sequence

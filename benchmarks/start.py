@@ -4,8 +4,6 @@ Measures the CPU time of a start and the memory of an idle node, with default se
 Only one server runs at a time, so that none shares its libraries with another.
 """
 
-from __future__ import annotations
-
 import compileall
 import contextlib
 import mmap

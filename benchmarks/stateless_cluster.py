@@ -1,7 +1,5 @@
 """Runs nodes without a disk on PostgreSQL and MinIO, which they reach through proxies that count and delay."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager

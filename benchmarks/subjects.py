@@ -5,8 +5,6 @@ MinIO and SeaweedFS take part only if they are on the PATH. Like nginx, they ser
 CallFS authenticates and logs each request, and checks a grant for it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import http.client

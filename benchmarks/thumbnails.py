@@ -1,7 +1,5 @@
 """Measures how much the generation of thumbnails delays small GETs, and the cost of HEIC tiles."""
 
-from __future__ import annotations
-
 import statistics
 import time
 from collections.abc import Iterator

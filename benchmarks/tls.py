@@ -4,8 +4,6 @@ Compares transfers of large files over TLS, with HTTP/1.1 and HTTP/2, with nginx
 The clients offer their default ciphers, so each server chooses the one that it would choose for its users.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Compares the server's CPU time for a small GET with a token and with its signing key. Lower is better."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing

@@ -4,8 +4,6 @@ Measures ``callfs put``, ``get`` and ``sync`` of many small files against rclone
 The commands use one core while they transfer small files, because of the GIL.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

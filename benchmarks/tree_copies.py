@@ -4,8 +4,6 @@ Counts the requests with which ``callfs cp`` and fsspec copy 1,000 files to a ne
 Each version's clients use that version's server, whose access log gives the counts. Requires a Git checkout.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

@@ -4,8 +4,6 @@ Compares work on whole trees with the last release, where each entry has to wait
 Requires a Git checkout. The bucket is MinIO behind a delaying proxy, and the slow disk needs root.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import time

@@ -1,7 +1,5 @@
 """Measures ``callfs sync --two-way``: beside ``rclone bisync`` with a round trip of 80 ms, and its peak memory."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Measures ``callfs sync --two-way --watch`` in a large tree: the delay of a save, and the cost of idling."""
 
-from __future__ import annotations
-
 import os
 import random
 import subprocess

@@ -5,8 +5,6 @@ These are REST PUTs, and S3 requests with ``UNSIGNED-PAYLOAD``, which presigned 
 gets the latter in both cases, and computes only an MD5. CallFS has the settings of a new installation.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

@@ -1,7 +1,5 @@
 """Measures how the time for ``callfs du`` depends on the number of files."""
 
-from __future__ import annotations
-
 import sqlite3
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Compares the web UI's first screen and memory use in a large directory with those in smaller ones."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Compares a first and a second visit to the web UI, over HTTP/2 at 80 ms, with the last release."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import hashlib

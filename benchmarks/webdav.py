@@ -2,8 +2,6 @@
 Measures WebDAV: a large directory listing against nginx's dav-ext module, and transfers against ``/v1/files``.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from functools import partial

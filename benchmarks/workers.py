@@ -1,7 +1,5 @@
 """Measures the memory that each additional worker process (``server.workers``) uses."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -4,8 +4,6 @@ Generates load with ``wrk`` (``apt-get install -y wrk``), a low-overhead HTTP cl
 It runs with one thread and, by default, 32 connections.
 """
 
-from __future__ import annotations
-
 import subprocess
 import tempfile
 import time

@@ -16,6 +16,4 @@ Each subpackage describes its contents in its own ``__init__``. The top-level mo
 - ``tap``: the ``twistd`` entry point of the daemon
 """
 
-from __future__ import annotations
-
 __version__ = "0.8.0.dev0"

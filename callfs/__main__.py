@@ -1,7 +1,5 @@
 """The entry point of the ``callfs`` command and of ``python -m callfs``."""
 
-from __future__ import annotations
-
 import os
 import sys
 

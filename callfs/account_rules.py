@@ -1,7 +1,5 @@
 """The rules for accounts that the command line shares with the server. They need only the standard library."""
 
-from __future__ import annotations
-
 import re
 
 from callfs.errors import BadRequest

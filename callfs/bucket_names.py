@@ -1,7 +1,5 @@
 """Amazon's rules for the names of new buckets, which both the S3 API and the configuration apply."""
 
-from __future__ import annotations
-
 import re
 
 NEW_BUCKET_RULE = (

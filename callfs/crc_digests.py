@@ -13,8 +13,6 @@ A part gets one if it exceeds 256 KiB and its request declares no SHA-256 in a h
 copy. A copy of that file has a SHA-256.
 """
 
-from __future__ import annotations
-
 NONCE_BYTES = 12
 CRC_BYTES = 4
 _MARKER = b"callfs-part-crc1"

@@ -5,8 +5,6 @@ The codes are part of the API contract. A single table in ``callfs.web.errors`` 
 must help the caller and must never reveal internals such as disk paths, SQL or secrets.
 """
 
-from __future__ import annotations
-
 from typing import Any, ClassVar
 
 

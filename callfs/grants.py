@@ -1,7 +1,5 @@
 """Grants: the subjects and levels that a directory stores in its ``:access`` attribute."""
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 

@@ -1,7 +1,5 @@
 """Random identifiers. Randomness comes from a ``token_bytes`` argument, which in the daemon is the kernel's."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 from functools import lru_cache

@@ -9,8 +9,6 @@ primary copy, each replica and each shard are separate blobs with their own IDs,
 blobs.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import Literal, assert_never
 

@@ -1,7 +1,5 @@
 """The media types that browsers only display or play, and that therefore need no sandbox."""
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 

@@ -8,8 +8,6 @@ Moves can nest trees to any depth. If a path would be too long, its leading dire
 :data:`ELLIPSIS`. Such a truncated path is only for display and cannot be looked up.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from contextvars import ContextVar

@@ -19,8 +19,6 @@ Commands carry their principal, and ``Access.along`` derives its level from the 
 those inodes anyway, so grants cost them no query. The index of grants serves only :mod:`callfs.fs.access`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

@@ -5,8 +5,6 @@ A bucket stores a :class:`Publication` in its ``:published`` attribute. Like a g
 entries. Unlike a grant, it raises no user's level, so it reaches neither versions, nor the history, nor the feed.
 """
 
-from __future__ import annotations
-
 import enum
 import fnmatch
 import re

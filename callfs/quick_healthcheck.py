@@ -9,8 +9,6 @@ full check runs and explains the result.
 Keep the imports of this module cheap. ``typing``, ``pathlib`` and ``json`` each add about a tenth.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import socket
@@ -83,7 +81,7 @@ def _follow(note: str) -> bool:
         if digest != digest_of(files):
             return False
         head, _, body = _request(host, int(port), cert_file).partition(b"\r\n\r\n")
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return head.startswith(b"HTTP/1.1 200 ") and body.startswith(_READY)
 

@@ -4,8 +4,6 @@ The sharing policy of a directory, and the intents with which a request says who
 :mod:`callfs.metadata.decisions.namespace.readers` combines the two.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@ SSH public keys, parsed from the files in which people save them.
 The accepted forms are OpenSSH's single line and RFC 4716. No error message quotes the input, which may be a secret.
 """
 
-from __future__ import annotations
-
 import base64
 import codecs
 import hashlib
@@ -164,7 +162,7 @@ def _load(key_type: str, encoded: str) -> bytes | None:
     try:
         base64.b64decode(encoded, validate=True)  # cryptography skips other characters
         key = load_ssh_public_key(f"{key_type} {encoded}".encode())
-    except (ValueError, NotImplementedError, UnsupportedAlgorithm):
+    except ValueError, NotImplementedError, UnsupportedAlgorithm:
         return None
     if isinstance(key, RSAPublicKey) and not MIN_RSA_BITS <= key.key_size <= MAX_RSA_BITS:
         raise BadRequest(

@@ -1,7 +1,5 @@
 """The ``twistd callfs`` plugin, which runs the daemon under twistd."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

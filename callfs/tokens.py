@@ -5,8 +5,6 @@ A token narrows the permissions of the key that signed it. :mod:`callfs.auth.tok
 :mod:`callfs.web.tokens` decides which requests may use one.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

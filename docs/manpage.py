@@ -1,7 +1,5 @@
 """Prints the manual page callfs(1), which is generated from the help text of every command."""
 
-from __future__ import annotations
-
 import inspect
 import os
 import time

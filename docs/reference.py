@@ -4,8 +4,6 @@ Generates the command, metric, finding and route references from the source on e
 ``python docs/reference.py DIRECTORY`` appends them to the stub pages in a copy of ``docs``, for use without Sphinx.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The rules of the package's structure, by directory: which imports are allowed, and which modules are pure."""
 
-from __future__ import annotations
-
 import ast
 import graphlib
 import inspect

@@ -1,7 +1,5 @@
 """The header of the self-contained file, with a small tree. ``make test-bundle`` tests the real file."""
 
-from __future__ import annotations
-
 import os
 import random
 import re

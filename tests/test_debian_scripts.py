@@ -1,7 +1,5 @@
 """The scripts of the Debian package never take data away, whenever and however often they run."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

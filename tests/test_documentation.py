@@ -1,7 +1,5 @@
 """What the manual names is there: commands with their options, metrics, error codes, pages and files."""
 
-from __future__ import annotations
-
 import ast
 import re
 import runpy

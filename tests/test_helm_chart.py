@@ -1,7 +1,5 @@
 """The checks of the Helm chart that need no API server. ``tests/manual/test_kubernetes.py`` has the others."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Random identifiers."""
 
-from __future__ import annotations
-
 import secrets
 
 from hypothesis import given

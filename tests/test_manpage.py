@@ -1,7 +1,5 @@
 """The manual page of the Debian package."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

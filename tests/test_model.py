@@ -1,7 +1,5 @@
 """What a blob says of its copies and shards."""
 
-from __future__ import annotations
-
 import msgspec
 
 from callfs.model import INLINE, BlobRef, ErasurePlacement, LocalPlacement, S3Placement, Shard

@@ -1,7 +1,5 @@
 """What is built and installed from the source is the whole product, and nothing else."""
 
-from __future__ import annotations
-
 import ast
 import configparser
 import os

@@ -1,7 +1,5 @@
 """Canonical paths."""
 
-from __future__ import annotations
-
 from urllib.parse import quote
 
 import pytest

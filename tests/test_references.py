@@ -1,7 +1,5 @@
 """What docstrings refer to exists."""
 
-from __future__ import annotations
-
 import ast
 import builtins
 import re

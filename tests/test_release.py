@@ -1,7 +1,5 @@
 """A release is refused if its version, changelogs, tag or files disagree, and its workflow can be rehearsed."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

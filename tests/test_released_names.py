@@ -4,8 +4,6 @@ Programs written against a release keep working: URLs, commands, configurations,
 ``tests/data/format-*/names.json`` lists the names of each release. Names may be added, but never removed.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

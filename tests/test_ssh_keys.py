@@ -1,7 +1,5 @@
 """The parsing of SSH public keys."""
 
-from __future__ import annotations
-
 import base64
 import textwrap
 

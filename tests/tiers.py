@@ -19,8 +19,6 @@ marker ``postgres`` or ``redis`` if it has a parameter with that value. The mark
 shard ``i``. ``--half i`` runs shard ``i`` of two, and also the critical files in ``tiers.toml``, as CI does.
 """
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import os

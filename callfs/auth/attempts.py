@@ -1,7 +1,5 @@
 """The steps that all sign-in methods share: the rate limits, the log events and the new session."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 

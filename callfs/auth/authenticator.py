@@ -9,8 +9,6 @@ correct guess behaves like any other.
 A stored key is found by the ID that it contains, through the cache in :mod:`callfs.fs.users`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from collections import Counter

@@ -8,8 +8,6 @@ of the same site.
 For a stored key, the cookie holds the key's ID instead of the user's, so that the key's limits apply.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import hashlib
@@ -103,7 +101,7 @@ class BrowserSessions:
         name, _, expires_at = content.partition(".")
         try:
             user = base64.b64decode(name + "=" * (-len(name) % 4), b"-_", validate=True).decode()
-        except (binascii.Error, ValueError):
+        except binascii.Error, ValueError:
             return None
         principal, keys = self._signing_keys.get(user, (None, ()))
         signed = [hmac.compare_digest(_signature(key, content).encode(), signature.encode()) for key in keys]

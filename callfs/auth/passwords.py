@@ -1,7 +1,5 @@
 """Hashing of users' passwords with Argon2id."""
 
-from __future__ import annotations
-
 import unicodedata
 from typing import TYPE_CHECKING
 

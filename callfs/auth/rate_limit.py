@@ -8,8 +8,6 @@ rate`` seconds in the future. A full bucket carries no information and is evicte
 Unlike the ``limits`` library, these buckets can be shared between processes without a server.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections import OrderedDict
 

@@ -5,8 +5,6 @@ While an address is over the limit on invalid credentials, the password is treat
 recently used it. So each guess costs one allowed failure, and failures do not lock out a working application.
 """
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Callable, Sequence
 

@@ -1,7 +1,5 @@
 """The secrets with which S3 requests and tokens are signed. Unlike other keys, they are needed in plain text."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from callfs.fs.accounts.s3_keys import derive_secret

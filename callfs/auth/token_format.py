@@ -4,8 +4,6 @@ The wire format of tokens: a JSON Web Token (RFC 7519) with HS256.
 PyJWT is not used here, because its decoder would cost a large part of a small download.
 """
 
-from __future__ import annotations
-
 import hmac
 import re
 from binascii import a2b_base64, b2a_base64
@@ -132,7 +130,7 @@ def parse(token: str) -> UnverifiedToken:
 def _key_id_in(header: str) -> str:
     try:
         return _decode_header(_from_base64(header)).kid
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise AuthenticationFailed(
             "a token's header must have the alg HS256, and the ID of the signing key (cfs_ID_SECRET) as its kid"
         ) from None

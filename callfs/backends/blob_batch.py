@@ -5,8 +5,6 @@ The formats in which a node stores or reads several small blobs on a peer in one
 array with each blob's content, or ``nil`` if it is missing, unreadable or of another size.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from callfs.runtime.written_file import WrittenFile

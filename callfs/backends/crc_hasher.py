@@ -1,7 +1,5 @@
 """Computes the digests of :mod:`callfs.crc_digests`, and selects the hasher that verifies a blob."""
 
-from __future__ import annotations
-
 import copy
 import hashlib
 from typing import Self

@@ -1,7 +1,5 @@
 """A proxy that counts and times the operations of a backend."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, TypeVar
 

@@ -5,8 +5,6 @@ A blob is created in three steps: *stage*, *write* and *commit*. It is invisible
 the commit. After the commit it is durable and never changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from typing import Protocol
 

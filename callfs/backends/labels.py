@@ -1,7 +1,5 @@
 """The label of a shard, and the interface of the backends that store such labels."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 
 import msgspec

@@ -1,7 +1,5 @@
 """The SHA-256 that a writer computes once for all copies of its content."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from typing import Protocol, Self

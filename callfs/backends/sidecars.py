@@ -6,8 +6,6 @@ that. It is used only if its size and SHA-256 match the metadata. It can be rebu
 never synced, and a failure to write it is not an error. A blob of a single chunk has no sidecar.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 import zlib

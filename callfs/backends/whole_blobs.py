@@ -1,7 +1,5 @@
 """A generic :meth:`IBlobBackend.store` for backends that send a small blob in one request anyway."""
 
-from __future__ import annotations
-
 from callfs.backends.interfaces import CommittedBlob, IBlobBackend
 from callfs.backends.shared_digest import SharedDigest
 from callfs.runtime.deferreds import returns_deferred

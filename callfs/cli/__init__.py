@@ -25,8 +25,6 @@ daemon's imports.
 - ``keys``: ``--key-file``, and the encryption keys of commands that work without a daemon
 """
 
-from __future__ import annotations
-
 import difflib
 import errno
 import os

@@ -1,7 +1,5 @@
 """Connects an administrator's command to a server from ``callfs login``, or to the daemon of a configuration."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager

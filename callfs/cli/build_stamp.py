@@ -5,8 +5,6 @@ Reads the stamp that identifies a build, and orders the builds of one version.
 Debian package and the self-contained file have it. It is missing if pip or Docker builds directly from a checkout.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
@@ -40,5 +38,5 @@ def read_build(package: Path = Path(callfs.__file__).parent) -> Build | None:
         fields = dict(line.split("=", 1) for line in (package / "build.txt").read_text().splitlines())
         time = datetime.fromtimestamp(int(fields["time"]), UTC)
         return Build(fields["revision"] or None, fields["modified"] == "yes", time)
-    except (OSError, ValueError, KeyError, OverflowError):
+    except OSError, ValueError, KeyError, OverflowError:
         return None

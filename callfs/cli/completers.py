@@ -4,8 +4,6 @@ Suggests remote paths, local paths, server names and levels for the shell comple
 :func:`add_completers` chooses by a parameter's name and metavar, so most commands need no code for it.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import threading

@@ -9,8 +9,6 @@ Click's own scripts cannot complete remote paths: they quote nothing, and bash h
 - ``file`` and ``dir`` ask the shell to complete a local path.
 """
 
-from __future__ import annotations
-
 import os
 import re
 

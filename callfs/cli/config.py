@@ -1,7 +1,5 @@
 """``callfs config``: validates, shows or creates the configuration."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -1,7 +1,5 @@
 """Connects a node command to a running daemon, using the URL, secret and certificates of the configuration."""
 
-from __future__ import annotations
-
 import ssl
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """``callfs doctor``: diagnoses problems with a node and its environment, and suggests fixes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """``callfs erasure``: scans erasure-coded files and queues their repair."""
 
-from __future__ import annotations
-
 import sys
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """``callfs healthcheck``: reports whether the local node is ready, for container runtimes and scripts."""
 
-from __future__ import annotations
-
 import os
 from contextlib import closing, suppress
 from pathlib import Path
@@ -102,7 +100,7 @@ def _fetch(config: Config, timeout_seconds: int) -> _Readiness:
         return msgspec.json.decode(body, type=_Readiness)
     except ConnectionFailed as error:
         raise DaemonFailure(f"cannot reach the node at {url}: {error.__cause__ or error}") from error
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         raise DaemonFailure(f"{url} responded with status {response.status} and no readiness report") from None
 
 

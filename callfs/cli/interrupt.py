@@ -5,8 +5,6 @@ A dedicated thread waits for the signals, because the main thread may be in a lo
 exit until their work is done. When the process exits, its locks are released and its transactions are rolled back.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -11,8 +11,6 @@ command adds with :func:`record` and :func:`record_item`:
 The recording functions can be called on any thread, and do nothing without ``--json``.
 """
 
-from __future__ import annotations
-
 import io
 import json
 import signal

@@ -1,7 +1,5 @@
 """The option ``--key-file``, and the keyring of a command that works without a daemon."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

@@ -4,8 +4,6 @@ Tells the light wheel, which lacks the server's libraries, from a full installat
 The commands that work with a login import those libraries only after :func:`require_server`.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``callfs node``: lists, drains and removes nodes, and checks a node before maintenance."""
 
-from __future__ import annotations
-
 import sys
 import time
 from dataclasses import dataclass

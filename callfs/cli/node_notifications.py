@@ -1,7 +1,5 @@
 """``callfs status --test-notification``, ``--backup-failed`` and ``--daemon-failed`` on the local node."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The status of the local node, also while its daemon is down."""
 
-from __future__ import annotations
-
 import secrets
 import time
 from contextlib import suppress

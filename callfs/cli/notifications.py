@@ -1,7 +1,5 @@
 """Asks a server for a test notification, and prints the results of notifications."""
 
-from __future__ import annotations
-
 import json
 import sys
 from typing import Any

@@ -1,7 +1,5 @@
 """The options that select a command's target, ``-c/--config`` and ``--server``, and configuration loading."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Formatting of tables, sizes and progress. Progress is a bar on a terminal, and otherwise a periodic line."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager

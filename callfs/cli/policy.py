@@ -1,7 +1,5 @@
 """``callfs policy``: shows and changes the policies of directories, from any machine or on a node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import asdict, replace

@@ -1,7 +1,5 @@
 """Repeats a request to a daemon until its answer is final."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import TypeVar

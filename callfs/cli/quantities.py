@@ -1,7 +1,5 @@
 """The types of options that take a duration, a size or a time. :mod:`callfs.runtime.quantities` has the syntax."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 
@@ -106,7 +104,7 @@ class Time(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8
                 return datetime.fromisoformat(text.upper()).astimezone(UTC)
             _warn(param, doubt_about_duration(text, self._is_long))
             return datetime.now(UTC) - timedelta(seconds=age)
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             self.fail(
                 f"{text!r} is not a time; use 2026-01-31, '2026-01-31 08:15', or an age such as 7d", param, ctx
             )

@@ -1,7 +1,5 @@
 """The passes of ``callfs policy recall``."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """``callfs replication``: shows the pending repairs and queues missing replicas."""
 
-from __future__ import annotations
-
 import sys
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """Finds the local daemon of a configuration through the lock on its data directory."""
 
-from __future__ import annotations
-
 import os
 import signal
 from pathlib import Path
@@ -28,7 +26,7 @@ def running_pid(config: Config) -> int | None:
                 fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
             except BlockingIOError:
                 return int(lock.read(32))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         pass
     return None
 

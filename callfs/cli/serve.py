@@ -1,7 +1,5 @@
 """``callfs serve``: starts a node in a directory, with no prior setup."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

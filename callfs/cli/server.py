@@ -1,7 +1,5 @@
 """``callfs server``: runs the daemon in the foreground."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable

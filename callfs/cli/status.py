@@ -1,7 +1,5 @@
 """``callfs status``: answers "is my data safe?", on a node or through a saved login."""
 
-from __future__ import annotations
-
 import json
 import sys
 from typing import Any
@@ -83,7 +81,7 @@ def _of_server(server: str) -> dict[str, Any]:
     with server_client(server) as client:
         try:
             return fetch_report(client)
-        except (AuthenticationFailed, PermissionDenied):
+        except AuthenticationFailed, PermissionDenied:
             raise
         except CallFSError as error:
             step = "run callfs status -c FILE on a node, where FILE is usually /etc/callfs/config.yaml"

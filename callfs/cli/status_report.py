@@ -1,7 +1,5 @@
 """Fetches the report of ``GET /v1/status``, and turns it into text."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime

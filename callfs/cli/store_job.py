@@ -1,7 +1,5 @@
 """Runs a command against the configured metadata store, and reports its failure."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager

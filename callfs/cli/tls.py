@@ -1,7 +1,5 @@
 """``callfs tls``: creates a self-signed certificate for HTTPS."""
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

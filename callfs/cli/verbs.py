@@ -1,7 +1,5 @@
 """Lets every group of commands accept the usual synonyms of its verbs."""
 
-from __future__ import annotations
-
 import click
 
 SYNONYMS = {

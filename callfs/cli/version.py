@@ -4,8 +4,6 @@
 Each library is loaded and asked for its version, because the version that a package was compiled with may differ.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import platform
@@ -195,7 +193,7 @@ def _openssl_of(module: str) -> str | None:
 
         # The lookup searches the module and the libraries that it needs. A copy inside it exports no symbols.
         address = ctypes.cast(ctypes.CDLL(file).OpenSSL_version, ctypes.c_void_p).value or 0
-    except (ImportError, OSError, AttributeError):
+    except ImportError, OSError, AttributeError:
         return file
     return next((name for addresses, name in _mappings() if address in addresses), None)
 

@@ -1,7 +1,5 @@
 """``callfs webhook``: manages the webhooks of a server, from any machine or on a node."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 
 import click

@@ -1,7 +1,5 @@
 """``callfs where``: shows which nodes store a file's content, and which file owns a blob."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

@@ -56,8 +56,6 @@ The package imports no server code. Apart from the fsspec adapter, it depends on
 =======================  ==================================================================
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from callfs.client.accounts import Account, Key, Me, NewUser

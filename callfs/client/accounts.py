@@ -1,7 +1,5 @@
 """Users, groups and keys: the values that describe them, and the client's methods."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import MISSING, dataclass, field, fields

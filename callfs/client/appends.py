@@ -5,8 +5,6 @@ The write is conditional on the version that was read, and starts over if anothe
 response, only the same conditional write is repeated, which cannot succeed twice.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

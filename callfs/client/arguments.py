@@ -1,7 +1,5 @@
 """Validates the arguments of the client's methods and converts them to the API's format."""
 
-from __future__ import annotations
-
 import os
 import re
 from datetime import datetime

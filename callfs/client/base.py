@@ -1,7 +1,5 @@
 """The base of :class:`~callfs.client.Client`: sends requests, retries them and decodes the responses."""
 
-from __future__ import annotations
-
 import json
 import re
 import ssl

@@ -1,7 +1,5 @@
 """Request bodies: their size, their chunks, and whether they can be sent again."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import mimetypes

@@ -5,8 +5,6 @@ Every wait is inside :func:`interruptible`. Once a call is canceled, its current
 other, so it sends nothing more. Outside a :class:`Call`, the functions of this module have no effect.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future

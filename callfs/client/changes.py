@@ -1,7 +1,5 @@
 """The change feed: its values, an iterator that follows it, and the client's methods."""
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """A client for one CallFS server."""
 
-from __future__ import annotations
-
 from callfs.client.accounts import AccountMethods
 from callfs.client.changes import ChangeMethods
 from callfs.client.copies import CopyMethods

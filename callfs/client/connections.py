@@ -9,8 +9,6 @@ An overloaded server queues large transfers. It neither reads nor answers them u
 does not refuse them while another transfer of the same client moves. The timeout is extended in the same way.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import select
@@ -332,7 +330,7 @@ class ConnectionPool:
                     return False
                 try:
                     rest, waits, has_waited = rest[connection.send(rest) :], 0, False
-                except (BlockingIOError, ssl.SSLWantWriteError, ssl.SSLWantReadError):
+                except BlockingIOError, ssl.SSLWantWriteError, ssl.SSLWantReadError:
                     has_waited = True
                     while not _wait_to_send(connection, self._timeout_seconds):
                         if not self._keeps_waiting(waits := waits + 1):

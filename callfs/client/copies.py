@@ -1,7 +1,5 @@
 """The client's methods that copy a file, on its server or from another one."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 from collections.abc import Callable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """The client for a node's internal API, which the node commands use. It is not part of the public interface."""
 
-from __future__ import annotations
-
 import json
 import re
 import ssl

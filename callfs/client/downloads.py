@@ -6,8 +6,6 @@ range that follows on from the previous one is twice as long. All ranges are con
 Small reads are served from a cache of recent blocks.
 """
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import io

@@ -1,7 +1,5 @@
 """Erasing a path with everything that the server keeps of it: the result, and the client's method."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime
 

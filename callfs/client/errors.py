@@ -19,8 +19,6 @@ An error that a local file system could also report derives from the matching :c
 local errors around a request must therefore check :func:`is_local_error`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime
@@ -411,7 +409,7 @@ def parse_error_response(status: int, reason: str, headers: Mapping[str, str], b
     try:
         details = json.loads(body)
         code, message = str(details.pop("code")), str(details.pop("message"))
-    except (ValueError, KeyError, TypeError, AttributeError):
+    except ValueError, KeyError, TypeError, AttributeError:
         code, message, details = "", f"the server responded with {status} {reason}", {}
         if status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
             message += "; a proxy probably limits requests, and must allow 100 MB"
@@ -444,5 +442,5 @@ def _seconds_until(date: str, now: str | None) -> float:
 
     try:
         return max((parse(date) - (parse(now) if now else datetime.now(UTC))).total_seconds(), 0.0)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return 0.0

@@ -1,7 +1,5 @@
 """The client's methods that list, read, move, change and delete files."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
@@ -54,7 +52,7 @@ class FileMethods(ReaderMethods):
         """Return whether a file or directory exists. If the server cannot or may not tell, its error is raised."""
         try:
             self.stat(path)
-        except (FileNotFound, NotADirectory):
+        except FileNotFound, NotADirectory:
             return False
         return True
 

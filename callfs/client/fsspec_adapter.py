@@ -5,8 +5,6 @@ The server's name stays in every path, as a bucket does in S3. One instance ther
 no secret, and cannot apply a path to the wrong server. Listings are not cached.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

@@ -5,8 +5,6 @@ fsspec's ``get``, ``put`` and ``copy`` decide where each entry goes, and then tr
 system keeps their rules by running them against a :class:`Planner`, and makes the transfers itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
@@ -67,7 +65,7 @@ def descendants(client: Client, directory: str, levels: int | None) -> Iterator[
         path, limit = top
         try:
             entries = list(client.list(path, recursive=True, max_depth=None if limit is None else limit - 1))
-        except (FileNotFound, NotADirectory):
+        except FileNotFound, NotADirectory:
             return [], []
         filled = {directory_of(entry.path) for entry in entries}
         empty = [entry.path for entry in entries if entry.is_directory and entry.path not in filled]

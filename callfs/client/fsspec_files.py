@@ -1,7 +1,5 @@
 """The files that the fsspec file system opens."""
 
-from __future__ import annotations
-
 import io
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """The transactions of the fsspec file system, which publish several files at once."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 

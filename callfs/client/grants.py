@@ -1,7 +1,5 @@
 """The grants of directories: the values that describe access, and the client's methods."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass

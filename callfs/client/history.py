@@ -1,7 +1,5 @@
 """The history of deleted and overwritten entries: the values that describe it, and the client's methods."""
 
-from __future__ import annotations
-
 import json
 from abc import ABC, abstractmethod
 from collections import Counter

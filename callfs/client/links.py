@@ -1,7 +1,5 @@
 """The client's methods for share links."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Sequence
 from datetime import datetime

@@ -5,8 +5,6 @@ Until then the data is written to a hidden partial file in the same directory. I
 its partial file is kept, and the next attempt resumes it provided that the file on the server is unchanged.
 """
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import os
@@ -187,7 +185,7 @@ def _open_resumable(path: Path, dir_fd: int | None, mode: int) -> int | None:
         descriptor = local_os.open(
             path, _OPEN_FLAGS | (0 if found else os.O_CREAT | os.O_EXCL), mode, dir_fd=dir_fd
         )
-    except (FileExistsError, FileNotFoundError):
+    except FileExistsError, FileNotFoundError:
         return None
     with suppress(OSError):
         lock(descriptor)

@@ -1,7 +1,5 @@
 """Decides which local modes make an entry private, for all programs that upload local entries."""
 
-from __future__ import annotations
-
 import stat
 
 

@@ -1,7 +1,5 @@
 """Builds server paths from untrusted names. The rules are those of the server, which the client cannot import."""
 
-from __future__ import annotations
-
 import re
 
 from callfs.client.arguments import ServerPath, path_text

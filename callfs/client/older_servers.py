@@ -5,8 +5,6 @@ It also serves a key that may not read the policy. Unlike an intent, it takes se
 can leave its target private.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace

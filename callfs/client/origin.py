@@ -6,8 +6,6 @@ puts a request ID on every response. A few proxies remove or replace it, so its 
 other responses have it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from http import HTTPStatus

@@ -5,8 +5,6 @@ Keeps several requests in flight, so that work on many entries does not wait for
 walk of a tree. Both deliver their results in the order of a plain loop, in the caller's thread.
 """
 
-from __future__ import annotations
-
 import bisect
 import heapq
 import itertools

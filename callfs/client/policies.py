@@ -1,7 +1,5 @@
 """The policies of directories: the values that describe them, and the client's methods."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections import Counter

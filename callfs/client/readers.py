@@ -1,7 +1,5 @@
 """The intents with which a request says who should read its result, and the lookups that go with them."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from contextlib import suppress

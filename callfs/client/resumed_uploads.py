@@ -5,8 +5,6 @@ The server reports how many bytes it has received (tus 1.0). The URL of each unf
 state file under ``~/.cache/callfs/uploads``.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import time

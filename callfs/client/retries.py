@@ -1,7 +1,5 @@
 """Retries of requests that are safe to repeat while the server or the network is unavailable."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable

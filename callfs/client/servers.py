@@ -4,8 +4,6 @@ Stores server URLs and API keys by name in ``~/.config/callfs/servers.json``, wh
 For scripts, the environment variables ``CALLFS_CLIENT_URL`` and ``CALLFS_CLIENT_KEY`` define the default server.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """The client's method that sets up a directory for a team."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The client's methods for signing in to the web UI: passwords, identities, invitations and sessions."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from dataclasses import dataclass, field

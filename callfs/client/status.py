@@ -1,7 +1,5 @@
 """The health of the server and its nodes."""
 
-from __future__ import annotations
-
 from typing import Any
 from urllib.parse import quote
 

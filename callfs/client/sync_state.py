@@ -1,7 +1,5 @@
 """The progress that ``callfs sync`` saves on its target: the value, and the client's methods."""
 
-from __future__ import annotations
-
 from dataclasses import asdict, dataclass, fields, replace
 
 from callfs.client.arguments import ServerPath

@@ -1,7 +1,5 @@
 """Thumbnails. Older servers ignore options that they do not know, so each result is checked."""
 
-from __future__ import annotations
-
 import struct
 from dataclasses import dataclass, field
 from typing import Literal
@@ -68,7 +66,7 @@ class ThumbnailMethods(BaseClient):
         data, content_type = self._retries.run(fetch, self._retry_predicate(request))
         try:
             width, height = _jpeg_size(data) if content_type == _JPEG else _webp_size(data)
-        except (ValueError, struct.error):
+        except ValueError, struct.error:
             raise ContentDamaged(f"the thumbnail of {path_text(path)} is not a JPEG or WebP image") from None
         if (fit and width != height) or (format and content_type != _WEBP):
             raise BadRequest(f"{self.url} is too old for a thumbnail's fit and format; upgrade it, or omit them")

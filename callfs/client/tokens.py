@@ -1,7 +1,5 @@
 """Signs tokens, with which a browser reads or uploads files without an API key."""
 
-from __future__ import annotations
-
 import hmac
 import json
 import math

@@ -1,7 +1,5 @@
 """Has the server copy a directory to a new path, for ``callfs cp`` and the fsspec file system."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable, Sequence
@@ -73,7 +71,7 @@ class TreeCopy:
         }
         try:
             self._id = self._client._json(json_request("POST", COPIES, order, {READERS_HEADER: readers}))["id"]
-        except (Conflict, PermissionDenied, BadRequest):  # for example too many copies, or an unreadable parent
+        except Conflict, PermissionDenied, BadRequest:  # for example too many copies, or an unreadable parent
             return False
         return True
 

@@ -1,7 +1,5 @@
 """The usage of directories and users: the values that describe it, and the client's methods."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, fields
 from typing import Any

@@ -1,7 +1,5 @@
 """The values that the client returns: directory entries, write results, links, uploads and users."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 from collections.abc import Mapping

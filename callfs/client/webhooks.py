@@ -1,7 +1,5 @@
 """Webhooks: the values that describe them, and the client's methods."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime

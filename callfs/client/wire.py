@@ -5,8 +5,6 @@ The client side of HTTP/1.1 messages (RFC 9112).
 small download.
 """
 
-from __future__ import annotations
-
 import re
 import zlib
 from collections.abc import Mapping

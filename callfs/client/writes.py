@@ -1,7 +1,5 @@
 """The client's methods that upload content."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

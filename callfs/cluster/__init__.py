@@ -33,5 +33,3 @@ The log is compacted at checkpoints. A member that is too far behind receives a 
 ``transport/``             Authenticated connections between peers
 =========================  ================================================================================
 """
-
-from __future__ import annotations

@@ -13,8 +13,6 @@ replays the command with the same result.
 Entries that no local caller is waiting for are delayed by up to 50 ms and applied in a batch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 

@@ -1,7 +1,5 @@
 """Bootstraps a cluster, elects its first leader, and explains why a node is not a cluster member."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from twisted.internet.defer import Deferred, FirstError, gatherResults

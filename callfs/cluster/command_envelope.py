@@ -25,8 +25,6 @@ The version is the cluster's version when the command was sent: the highest one 
 stored in the entry, so the command has the same meaning on a node that applies it later with a newer release.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec
@@ -82,5 +80,5 @@ def decode_request(data: bytes) -> Request:
     """
     try:
         return _DECODER.decode(data)
-    except (msgspec.DecodeError, msgspec.ValidationError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, msgspec.ValidationError, UnicodeDecodeError, RecursionError:
         raise MalformedRequest("the data is not a valid request") from None

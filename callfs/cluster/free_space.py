@@ -5,8 +5,6 @@ If another program takes the reserve too, the node gives up leadership, and is n
 node without space for the snapshot that it needs refuses all changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Protocol, TypeVar

@@ -1,7 +1,5 @@
 """The cluster's interfaces: the replicated log, the state machine and the transport."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Protocol

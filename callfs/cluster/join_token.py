@@ -5,8 +5,6 @@ Its text is ``callfs1.EXPIRY.FINGERPRINT.SIGNATURE``. The new node uses the fing
 before it sends the token. Any member can verify the signature with the internal secret, so tokens are not stored.
 """
 
-from __future__ import annotations
-
 import hmac
 import re
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """A node's periodic work: compacting the log, announcing its addresses, and reporting its status."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Wires together the components of a node that participates in a cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
@@ -255,7 +253,7 @@ class ClusterMember:
         """
         try:
             message = _MESSAGES.decode(payload)
-        except (msgspec.DecodeError, msgspec.ValidationError, UnicodeDecodeError, RecursionError):
+        except msgspec.DecodeError, msgspec.ValidationError, UnicodeDecodeError, RecursionError:
             raise MalformedFrame("malformed raft message") from None
         self._peer_addresses.on_message(peer)
         self._ready_loop.catch_up()

@@ -1,7 +1,5 @@
 """Executes membership changes and leadership transfers on the leader."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from types import MappingProxyType
 

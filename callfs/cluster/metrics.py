@@ -1,7 +1,5 @@
 """The cluster's metrics and log events. Their names are stable, because dashboards and alerts depend on them."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
 from itertools import accumulate

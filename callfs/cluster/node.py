@@ -1,7 +1,5 @@
 """A cluster node: the Raft core combined with a clock, a log on disk, a transport and a state machine."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, TypeVar, cast
 

@@ -11,8 +11,6 @@ must name its ID or a host from the membership or the configuration. An address 
 sufficient.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 

@@ -13,8 +13,6 @@ higher indexes, because terms never decrease along a log (thesis 3.5). A proposa
 with the same sequence number.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Linearizable reads, which wait until the local state contains everything acknowledged before they began."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 

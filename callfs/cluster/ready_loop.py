@@ -6,8 +6,6 @@ at the end of the iteration. Entries, messages and writes are therefore batched 
 the node is idle.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 

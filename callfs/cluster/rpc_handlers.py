@@ -1,7 +1,5 @@
 """RPCs between nodes: the request handlers, and the client that sends requests to the leader."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from twisted.internet.defer import CancelledError, Deferred
@@ -214,7 +212,7 @@ class LeaderClient:
                 pass
             except (DeclinedByPeer, RequestDeclined) as error:
                 uncertain = uncertain or error.reason == OUTCOME_UNKNOWN
-            except (NoResponse, MalformedRpc):
+            except NoResponse, MalformedRpc:
                 uncertain = True
             else:
                 if isinstance(reply, NotChanged):

@@ -1,7 +1,5 @@
 """The RPC requests and responses between nodes, other than Raft's own messages."""
 
-from __future__ import annotations
-
 import msgspec
 
 from callfs.raft.membership import Membership
@@ -157,7 +155,7 @@ def decode_rpc_request(data: bytes) -> RpcRequest:
     """
     try:
         return _REQUESTS.decode(data)
-    except (msgspec.DecodeError, msgspec.ValidationError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, msgspec.ValidationError, UnicodeDecodeError, RecursionError:
         raise MalformedRpc("malformed RPC request") from None
 
 
@@ -169,5 +167,5 @@ def decode_rpc_response(data: bytes) -> RpcResponse:
     """
     try:
         return _RESPONSES.decode(data)
-    except (msgspec.DecodeError, msgspec.ValidationError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, msgspec.ValidationError, UnicodeDecodeError, RecursionError:
         raise MalformedRpc("malformed RPC response") from None

@@ -1,7 +1,5 @@
 """The settings of a cluster node."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -6,8 +6,6 @@ delivers them later: when the sleep ends, or before the next input. The core the
 ticks and inputs as with a steady timer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twisted.internet.interfaces import IDelayedCall, IReactorTime

@@ -27,5 +27,3 @@ locations, suggests keys, reads secrets from files and keeps them out of all out
 ``edit.py``          Edits a configuration file
 ===================  ==========================================================================
 """
-
-from __future__ import annotations

@@ -1,7 +1,5 @@
 """Parses the listen addresses, peer addresses and base URLs in the configuration."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ The processes and the password hashes have fixed costs. The rest is halved betwe
 transfers. Each process gets an equal part of the transfers' half, so that no transfer has to ask another process.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 

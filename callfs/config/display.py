@@ -1,7 +1,5 @@
 """Renders the effective configuration as YAML, with secrets masked."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from typing import Any

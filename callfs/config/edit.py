@@ -1,7 +1,5 @@
 """Changes one value in the text of a configuration file, preserving everything else, including comments."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Detection of the Unicode encodings that editors and shells use for text files."""
 
-from __future__ import annotations
-
 import json
 
 

@@ -1,7 +1,5 @@
 """Reads settings from environment variables, named ``CALLFS_`` plus the key with ``__`` between levels."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path

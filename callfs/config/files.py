@@ -1,7 +1,5 @@
 """Finds and reads the configuration file and the files that it references."""
 
-from __future__ import annotations
-
 import codecs
 import errno
 import os
@@ -53,7 +51,7 @@ def _may_exist(path: Path) -> bool:
     """Return whether ``path`` exists. A path in an inaccessible directory is assumed to exist."""
     try:
         os.lstat(path)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
     except OSError:
         return True

@@ -1,7 +1,5 @@
 """Loads the configuration from defaults, a file and the environment, in increasing order of precedence."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """Merges raw values into a configuration, parsing each key by its type and collecting all problems."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import is_dataclass, replace
 from pathlib import Path

@@ -5,8 +5,6 @@ The address of such a node can pass to another program while the node is still r
 token that does not reveal the secret, and that no other node accepts.
 """
 
-from __future__ import annotations
-
 import hmac
 
 from callfs.config.secret import Secret

@@ -1,7 +1,5 @@
 """Parses YAML and JSON strictly: duplicate keys are rejected, and errors are reported with line numbers."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator
@@ -74,7 +72,7 @@ def parse_yaml(text: str) -> tuple[Any, dict[KeyPath, int]]:
         raise InvalidYaml(f"the character U+{ord(text[error.position]):04X} isn't allowed", line) from None
     except RecursionError:
         raise InvalidYaml("nested too deeply") from None
-    except (ValueError, LookupError, AttributeError):
+    except ValueError, LookupError, AttributeError:
         # A number with thousands of digits, an invalid date, or a tag such as !!bool on a value of another type.
         raise InvalidYaml("invalid number or date; if it is meant as text, put it in quotes") from None
 

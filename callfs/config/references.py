@@ -1,7 +1,5 @@
 """Lists the files and directories that a configuration refers to."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Determines which changed keys a running daemon can apply and which require a restart."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from callfs.config.schema import Config

@@ -1,7 +1,5 @@
 """Validates the configuration as a whole: cross-key rules, and options that have no effect."""
 
-from __future__ import annotations
-
 import hmac
 import re
 from collections.abc import Callable, Container, Iterator, Mapping

@@ -4,8 +4,6 @@ Scalar value types: numbers, durations, sizes, text, secrets, paths and addresse
 Durations and sizes are parsed with units, such as ``5m`` and ``10GiB``.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import math
 import re

@@ -6,8 +6,6 @@ Each attribute is named after its key. Durations are in seconds, sizes are in by
 defaults. It has no API keys or secrets, so it does not pass validation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, is_dataclass
 from operator import attrgetter

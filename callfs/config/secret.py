@@ -1,7 +1,5 @@
 """Keeps secrets out of all output."""
 
-from __future__ import annotations
-
 import hmac
 
 MASK = "********"

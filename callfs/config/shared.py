@@ -1,7 +1,5 @@
 """The settings that a node receives from the cluster when it joins with a token."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator
 from typing import Any
 

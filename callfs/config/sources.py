@@ -1,7 +1,5 @@
 """Raw configuration values, their source locations, and the problems that are reported to the operator."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace

@@ -5,8 +5,6 @@ A type takes a raw value from YAML or JSON, from the environment, or from a ``{f
 returns the parsed value or reports which values are allowed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, NoReturn, TypeGuard

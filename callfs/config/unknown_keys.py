@@ -1,7 +1,5 @@
 """Reports an unknown key or environment variable, and suggests the closest known one."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from difflib import get_close_matches
 from typing import Any

@@ -1,7 +1,5 @@
 """Construction of the checks that nodes and databases agree on the bucket (part of the composition root)."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import secrets

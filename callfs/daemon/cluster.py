@@ -1,7 +1,5 @@
 """Construction of the node's member of the Raft metadata cluster (part of the composition root)."""
 
-from __future__ import annotations
-
 import random
 import secrets
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """The encryption keys of a running node. Only the main process reads the key file, and workers ask it for keys."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Awaitable, Callable
 

@@ -4,8 +4,6 @@ Finds files in the data directory or under the bucket's prefix that CallFS did n
 Only samples are read, so the cost does not depend on the size of the store.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """A running node's checks of itself for ``GET /v1/status``, and the requests for those of its peers."""
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Awaitable, Callable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Creation of the buckets in ``s3.buckets`` while a node starts."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from twisted.logger import Logger

@@ -1,7 +1,5 @@
 """Listening on the configured addresses, with actionable errors if that fails."""
 
-from __future__ import annotations
-
 import errno
 from typing import Any
 from urllib.parse import urlsplit

@@ -5,8 +5,6 @@ Optional implementations are imported only when they are selected. Raft and each
 second to import, which would otherwise slow down every node and command.
 """
 
-from __future__ import annotations
-
 import secrets
 import time
 from collections.abc import AsyncIterator, Callable

@@ -7,8 +7,6 @@ imported by :func:`load_modules`, or be listed in :data:`LATE_PACKAGES`.
 An idle fork server imports this module, which therefore avoids large ones such as ``typing`` and ``pathlib``.
 """
 
-from __future__ import annotations
-
 import importlib
 import sys
 from collections.abc import Iterable

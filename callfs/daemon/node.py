@@ -1,7 +1,5 @@
 """The composition root, which builds a node from its components. Only this layer chooses concrete classes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any

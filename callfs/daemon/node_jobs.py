@@ -1,7 +1,5 @@
 """The background jobs of a node, as the other layers know them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

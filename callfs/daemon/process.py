@@ -1,7 +1,5 @@
 """Process setup: the memory budget, the file limit, clocks, random bytes, signals and stale sockets."""
 
-from __future__ import annotations
-
 import errno
 import os
 import resource

@@ -1,7 +1,5 @@
 """The process model, which defines the state that a node's processes share, and its single-process default."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Protocol

@@ -1,7 +1,5 @@
 """Readiness checks for ``/health/ready`` and the ``callfs_ready`` metric."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Application of a reloaded configuration in each process of a node, for settings that need no restart."""
 
-from __future__ import annotations
-
 from callfs.config.schema import Config
 from callfs.daemon.layers.protocols import site_settings
 from callfs.daemon.node import Node

@@ -1,7 +1,5 @@
 """Construction of the service that notices a rewind of PostgreSQL or Redis (part of the composition root)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twisted.application.service import Service

@@ -1,7 +1,5 @@
 """The check that the root user does not take over another user's name."""
 
-from __future__ import annotations
-
 from callfs.config.rules import root_promotion_text
 from callfs.config.schema import AuthConfig
 from callfs.errors import StartupError

@@ -1,7 +1,5 @@
 """Construction of the S3 API and its listener."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """The service that starts a node, reloads its configuration and stops it."""
 
-from __future__ import annotations
-
 import math
 import os
 import time

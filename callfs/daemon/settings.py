@@ -1,7 +1,5 @@
 """Extraction of the file system's settings and the API keys from the configuration."""
 
-from __future__ import annotations
-
 from callfs.auth.authenticator import INTERNAL, ApiKeys
 from callfs.auth.root_password import RootPassword
 from callfs.config.node_token import node_token

@@ -1,7 +1,5 @@
 """Construction of the SFTP server and its listener."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

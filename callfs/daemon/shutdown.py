@@ -1,7 +1,5 @@
 """Node shutdown, which is graceful until the timeout expires and forced after that."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Construction of the early purge, and of the guards through which writes wait for it."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Awaitable, Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Startup checks that the metadata store, the data directory and the bucket belong together."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Construction of a node's storage backends and peer clients (part of the composition root)."""
 
-from __future__ import annotations
-
 import os
 import random
 import secrets

@@ -7,8 +7,6 @@ restarts it if its heartbeats stop (``WatchdogSec=``). See sd_notify(3).
 No library is used: systemd-python is a C extension, and sdnotify would replace only a few lines.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Mapping
 from contextlib import suppress

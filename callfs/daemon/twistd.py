@@ -1,7 +1,5 @@
 """The node service for ``twistd``, under which a graceful stop has exit status 143."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

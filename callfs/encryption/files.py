@@ -5,8 +5,6 @@ The name of a blob's file, without any suffix, determines its key and its contex
 the result of :func:`digest_name` or a SHA-256 in hex.
 """
 
-from __future__ import annotations
-
 import errno
 import hmac
 import io

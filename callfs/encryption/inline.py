@@ -1,7 +1,5 @@
 """The stored form of inline content, which is that of a blob with the same ID."""
 
-from __future__ import annotations
-
 from callfs.encryption.keys import Keyring
 from callfs.encryption.messages import MessageDamaged, context_of, decrypt, encrypt
 from callfs.ids import key_number

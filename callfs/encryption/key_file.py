@@ -1,7 +1,5 @@
 """The key file, which has one line per key: its number, its secret and a checksum. This module blocks."""
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import os
@@ -90,7 +88,7 @@ def _read(path: Path) -> bytes:
 def _text(path: Path, data: bytes) -> str:
     try:
         return to_utf8(data).decode()
-    except (UnknownEncoding, UnicodeDecodeError):
+    except UnknownEncoding, UnicodeDecodeError:
         raise KeysUnusable(f"{path} is not a key file: it is not UTF-8 text") from None
 
 

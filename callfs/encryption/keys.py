@@ -1,7 +1,5 @@
 """Encryption keys, and the keyring that makes them usable."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from pathlib import Path
 

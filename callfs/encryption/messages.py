@@ -5,8 +5,6 @@ Every message has a new random salt, and is bound to a *context* that says what 
 encryption. It decrypts only from the start of a message, so :class:`RangeDecryptor` repeats its key derivation.
 """
 
-from __future__ import annotations
-
 import hmac
 
 from cryptography.cobblestone import Cobblestone256Decryptor, Cobblestone256Encryptor

@@ -6,8 +6,6 @@ cannot read, but clients such as WebDAV drives start at the root. The ancestors 
 *waypoints*: they can be looked up, and their listings contain only waypoints and entry points.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 
 from msgspec.structs import replace
@@ -100,7 +98,7 @@ async def is_waypoint(metadata: IMetadataStore, principal: Principal, path: str)
     return await (await Waypoints.of(metadata, principal)).get(path) is not None
 
 
-async def entry_points(metadata: IMetadataStore, principal: Principal, below: str) -> AsyncGenerator[Access, None]:
+async def entry_points(metadata: IMetadataStore, principal: Principal, below: str) -> AsyncGenerator[Access]:
     """Yield the access to the key's path and to each directory with a grant, if readable and within ``below``."""
     for path in (await candidates_of(metadata, principal)).within(below):
         access = await access_to(metadata, principal, path)

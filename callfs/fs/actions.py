@@ -1,7 +1,5 @@
 """The actions that a principal's permissions allow on the entries of a listing, for user interfaces."""
 
-from __future__ import annotations
-
 from callfs import paths
 from callfs.fs.types import Page
 from callfs.metadata.decisions.namespace.members import shares_as_owner

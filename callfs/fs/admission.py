@@ -1,7 +1,5 @@
 """Runs the checks of a write's decision before the content has arrived. For quotas, see :mod:`callfs.fs.quotas`."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import cast
 

@@ -5,8 +5,6 @@ They apply the rules of :mod:`callfs.fs.read`, but never wait, refuse, log or re
 ``None`` and leave no trace, and the caller repeats the read in the ordinary way.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 

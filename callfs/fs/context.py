@@ -1,7 +1,5 @@
 """The dependencies of every file operation, and the path locks."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field

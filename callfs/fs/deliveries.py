@@ -22,8 +22,6 @@ Other sessions may be on other nodes, so each delivery has a record. It is named
 command compares again; see :mod:`callfs.metadata.decisions.tree.deliveries`.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 from collections.abc import Awaitable, Callable, Sequence

@@ -5,8 +5,6 @@ Everybody who sees a change also sees the ID of its key, which is no secret and 
 is shown only to the key's user and to administrators. A key that is limited to a path sees only its own.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from typing import Literal

@@ -6,8 +6,6 @@ the first is a step of a delivery; see :mod:`callfs.fs.deliveries`. A lock on th
 because a drive sends the content only when the program has closed the file.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from callfs.errors import PermissionDenied

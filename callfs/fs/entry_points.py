@@ -6,8 +6,6 @@ paths of principals with many grants for as long as the change feed shows that t
 candidates: the caller checks the access to each one that it uses.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress

@@ -5,8 +5,6 @@ After a failed upload over WebDAV or SFTP, rclone deletes what it takes for a pa
 previous content, with its links. The deletion may reach another node, so the failure is recorded in the store.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from twisted.internet.defer import Deferred

@@ -6,8 +6,6 @@ Trimming removes only the oldest entries, so if the entry is still there, all la
 detects a feed that was rewritten since, as after a restore.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import AsyncGenerator
@@ -85,7 +83,7 @@ async def read_after(metadata: IMetadataStore, cursor: Cursor, limit: int) -> li
     )
 
 
-async def newest_changes(metadata: IMetadataStore, batch_size: int, limit: int) -> AsyncGenerator[Change, None]:
+async def newest_changes(metadata: IMetadataStore, batch_size: int, limit: int) -> AsyncGenerator[Change]:
     """Yield up to ``limit`` changes from the end of the feed, newest first."""
     start, end = prefix_range(CHANGES.prefix)
     for _ in range(limit // batch_size):

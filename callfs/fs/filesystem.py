@@ -1,7 +1,5 @@
 """The entry point of the file system layer."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from typing import Any, TypeVar
 

@@ -1,7 +1,5 @@
 """Changing the grants of a directory, and explaining who has access to a path."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial

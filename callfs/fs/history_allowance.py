@@ -11,8 +11,6 @@ it spares the history of the last day, and writes are refused instead. ``limits.
 for its period.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from typing import cast

@@ -1,7 +1,5 @@
 """Finds the unexpired items and traces of the history that a principal may see."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import AsyncGenerator, Iterable, Sequence
 from contextlib import aclosing
@@ -194,7 +192,7 @@ class ItemReader:
         with_hidden: bool = False,
         sieve: Sieve | None = None,
         shortlist: Sequence[Inode] | None = None,
-    ) -> AsyncGenerator[tuple[Position, FoundItem | None], None]:
+    ) -> AsyncGenerator[tuple[Position, FoundItem | None]]:
         """
         Yield each position with its item, if that is visible.
 
@@ -221,7 +219,7 @@ class ItemReader:
 
     async def scan_by_time(
         self, path: str, sieve: Sieve, after: Position = (), shortlist: Sequence[Inode] | None = None
-    ) -> AsyncGenerator[tuple[Position, FoundItem | None], None]:
+    ) -> AsyncGenerator[tuple[Position, FoundItem | None]]:
         """Like a recursive :meth:`scan`, but newest first. Without a shortlist, it examines all paths' items."""
         last = after[0] if after else ""
         tops = (
@@ -232,13 +230,13 @@ class ItemReader:
                 item = await self._within(path, top, sieve)
                 yield (paths.name(top.path),), item if item and self._is_visible(item) else None
 
-    async def indexed_at(self, path: str) -> AsyncGenerator[Inode, None]:
+    async def indexed_at(self, path: str) -> AsyncGenerator[Inode]:
         """Yield the items that can be or contain a version of a path. No permissions are checked."""
         async with aclosing(self._tops(path, (), "")) as tops:
             async for top, _ in tops:
                 yield top
 
-    async def indexed_below(self, path: str, after: str = "") -> AsyncGenerator[tuple[str, Inode], None]:
+    async def indexed_below(self, path: str, after: str = "") -> AsyncGenerator[tuple[str, Inode]]:
         """Yield the items that can belong below a path, with their positions. No permissions are checked."""
         async with aclosing(self._records(BY_PATH, await self._prefixes_below(path), after)) as records:
             async for record in records:
@@ -262,7 +260,7 @@ class ItemReader:
         with_hidden: bool = False,
         cause: Cause | None = None,
         only_losses: bool = False,
-    ) -> AsyncGenerator[tuple[str, tuple[Trace, FoundItem] | None], None]:
+    ) -> AsyncGenerator[tuple[str, tuple[Trace, FoundItem] | None]]:
         """
         Yield the position of each trace at or below a path, with the trace and its entry if that is visible.
 
@@ -310,7 +308,7 @@ class ItemReader:
                     found.setdefault(item.hidden_path, (trace, item))
         return list(found.values())
 
-    async def versions_since(self, path: str, at: int, also: Sequence[str] = ()) -> AsyncGenerator[FoundItem, None]:
+    async def versions_since(self, path: str, at: int, also: Sequence[str] = ()) -> AsyncGenerator[FoundItem]:
         """
         Yield the versions of a path that were retained after a time, newest first.
 
@@ -389,9 +387,7 @@ class ItemReader:
             chain += (await self._metadata.get_chain(top.path + relative))[ITEM_DEPTH + 1 :]
         return known_paths(chain, top.path + relative)[:-1]
 
-    async def _tops(
-        self, path: str, also: Sequence[str], before_version: str
-    ) -> AsyncGenerator[tuple[Inode, str], None]:
+    async def _tops(self, path: str, also: Sequence[str], before_version: str) -> AsyncGenerator[tuple[Inode, str]]:
         """Yield the items that can be or contain a version of a path, newest first, with its path inside them."""
         pages: dict[str, list[Inode]] = {}
         inner = {
@@ -440,9 +436,7 @@ class ItemReader:
         self._prefixes[directory] = prefixes
         return prefixes
 
-    async def _records(
-        self, kind: RecordKind[V], prefixes: Iterable[str], after: str
-    ) -> AsyncGenerator[Stored[V], None]:
+    async def _records(self, kind: RecordKind[V], prefixes: Iterable[str], after: str) -> AsyncGenerator[Stored[V]]:
         """Yield the records that have one of some prefixes, in order and only once each."""
         covering = None
         for prefix in sorted(prefixes):

@@ -6,8 +6,6 @@ therefore read as numbers, in windows that move into the past. A window that has
 that has few grows.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Iterable
 
 from callfs import paths
@@ -21,7 +19,7 @@ _MICROSECOND = int(version_of("0" * 10, 1), 16)
 _FIRST_WIDTH = 60_000_000 * _MICROSECOND
 
 
-async def sorted_by_path(items: Iterable[Inode], after: str) -> AsyncGenerator[tuple[str, Inode], None]:
+async def sorted_by_path(items: Iterable[Inode], after: str) -> AsyncGenerator[tuple[str, Inode]]:
     """Yield some items with their names in the index of paths, in its order and starting after a name."""
     by_name = {index_name(retained_of(each).path, paths.name(each.path)): each for each in items}
     for name in sorted(by_name):
@@ -29,7 +27,7 @@ async def sorted_by_path(items: Iterable[Inode], after: str) -> AsyncGenerator[t
             yield name, by_name[name]
 
 
-async def sorted_by_time(items: Iterable[Inode], before_version: str) -> AsyncGenerator[Inode, None]:
+async def sorted_by_time(items: Iterable[Inode], before_version: str) -> AsyncGenerator[Inode]:
     """Like :func:`newest_first`, but only some items."""
     by_version = {paths.name(each.path): each for each in items}
     for version in sorted(by_version, reverse=True):
@@ -48,7 +46,7 @@ async def _read_from(metadata: IMetadataStore, start: int, limit: int) -> list[I
     return [item for page in pages for item in page]
 
 
-async def newest_first(metadata: IMetadataStore, now: int, before_version: str) -> AsyncGenerator[Inode, None]:
+async def newest_first(metadata: IMetadataStore, now: int, before_version: str) -> AsyncGenerator[Inode]:
     """
     Yield the entries of the hidden directories, newest first.
 

@@ -5,8 +5,6 @@ Any node can purge any item, so the longest period of all registered nodes appli
 announces it in a record. Only work that a shortage causes reads those records; an ordinary write does not.
 """
 
-from __future__ import annotations
-
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.history.periods import NEVER
 from callfs.metadata.records import RecordKind

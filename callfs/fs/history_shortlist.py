@@ -9,8 +9,6 @@ The index of paths follows moves only since format 4. The items that may be olde
 that relies on it. Only format 6 leaves a mark that rules this out, which is the credential in an item.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Collection, Iterable, Sequence
 from contextlib import aclosing
 from itertools import takewhile
@@ -123,7 +121,7 @@ class Shortlists:
             return None
         return _joined(unmarked, await _few(self._indexed(chains)))
 
-    async def _indexed(self, directories: Iterable[str]) -> AsyncGenerator[Inode, None]:
+    async def _indexed(self, directories: Iterable[str]) -> AsyncGenerator[Inode]:
         for path in directories:
             async with aclosing(self._reader.indexed_at(path)) as tops:
                 async for top in tops:
@@ -132,7 +130,7 @@ class Shortlists:
                 async for _, top in below:
                     yield top
 
-    async def _unmarked(self) -> AsyncGenerator[Inode, None]:
+    async def _unmarked(self) -> AsyncGenerator[Inode]:
         """Yield the items that precede the first one of format 6 in their directory."""
         for directory_id in HIDDEN_DIRECTORIES.values():
             after, limit = "", 1
@@ -158,7 +156,7 @@ def _joined(first: Sequence[Inode], second: Sequence[Inode] | None) -> Sequence[
     return None if second is None else [*first, *second]
 
 
-async def _few(items: AsyncGenerator[Inode, None]) -> list[Inode] | None:
+async def _few(items: AsyncGenerator[Inode]) -> list[Inode] | None:
     """Return all items, or ``None`` as soon as they are too many."""
     found: list[Inode] = []
     async with aclosing(items):

@@ -1,7 +1,5 @@
 """Lets a listing of the history skip most items of other kinds, users and directories without locating them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 
 from callfs import paths

@@ -1,7 +1,5 @@
 """The SSH host keys that all nodes share. They are generated on first use and kept in the metadata store."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 

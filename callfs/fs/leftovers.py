@@ -17,8 +17,6 @@ SFTP connections, request bodies and copies check their own key while they run. 
 commit. Upload marks and deliveries affect only their own key. Retention and legal holds never end with a key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
 from typing import NamedTuple, TypeVar

@@ -1,7 +1,5 @@
 """Directory listings: one page as a principal sees it, and iteration over any length in constant memory."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -40,7 +38,7 @@ class Listing:
     read: Callable[[str, int], Coroutine[Any, Any, Page]]
     limit: int | None
 
-    async def pages(self, read_ahead: bool = False) -> AsyncGenerator[Page, None]:
+    async def pages(self, read_ahead: bool = False) -> AsyncGenerator[Page]:
         """
         Yield all pages. The last one has a cursor only if the limit ended the listing.
 

@@ -5,8 +5,6 @@ Each change is a single command. Before a move relocates any content, it is vali
 The command validates it again when it is applied.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial

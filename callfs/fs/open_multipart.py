@@ -5,8 +5,6 @@ Uploads are indexed by bucket, so listing a user's uploads reads all records. Cr
 :mod:`callfs.fs.usage.open_uploads` instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Decides which other users and groups a principal may learn of."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from callfs import paths
@@ -78,7 +76,7 @@ class People:
                 for each in page.entries
                 if each.owner == paths.name(each.path)
             }
-        except (FileNotFound, NotADirectory, PermissionDenied):
+        except FileNotFound, NotADirectory, PermissionDenied:
             return set()
 
 

@@ -1,7 +1,5 @@
 """Reads and changes the policies of directories, and estimates what a change would cost."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """Runs the pure functions of the metadata layer outside a transaction, on facts that are read on demand."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar, cast
 

@@ -1,7 +1,5 @@
 """Public access: changing a bucket's policy, ACLs and public access block, and reading without credentials."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Supplies commands with the totals that their quotas need, and refuses writes before their body has arrived."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from functools import partial

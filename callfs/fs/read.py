@@ -1,7 +1,5 @@
 """Reads by path: look up the file, check access, and open its content."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 from typing import NoReturn

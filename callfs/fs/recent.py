@@ -6,8 +6,6 @@ like any read. The feed is trimmed, and other users can fill it. If it has too f
 also listed, provided that it is small.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass

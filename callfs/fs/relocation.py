@@ -5,8 +5,6 @@ A relocation pins the file to its new form or node; its policy still adds redund
 relocated fails the request. Repeating the request resumes with the remaining files.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Collection, Sequence
 from functools import partial
 
@@ -114,7 +112,7 @@ class Relocation:
             if not relocated:
                 return
 
-    async def _pages(self) -> AsyncGenerator[Sequence[Inode], None]:
+    async def _pages(self) -> AsyncGenerator[Sequence[Inode]]:
         """Yield the source and then all its descendants, in pages."""
         source = await self._context.metadata.get_by_id(self._source.id)
         if source is None or is_hidden(source.path):

@@ -1,7 +1,5 @@
 """Search below a directory. The store discards most entries, and the rest is checked like a recursive listing."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from callfs.fs.context import FileContext

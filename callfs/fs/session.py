@@ -1,7 +1,5 @@
 """The file operations of one principal. Every front end reads and changes the tree through a session."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Coroutine
 from typing import Any, TypeVar

@@ -5,8 +5,6 @@ No index leads from a directory to the links and grants below it. A walk reads a
 ID does, so a list walks the trees unless they are far larger than the number of lookups that this saves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from callfs import paths

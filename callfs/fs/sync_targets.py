@@ -1,7 +1,5 @@
 """Reads, saves and deletes the progress of ``callfs sync`` into a directory."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from callfs.errors import Conflict, NotADirectory, PreconditionFailed

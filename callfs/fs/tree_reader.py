@@ -1,7 +1,5 @@
 """Reading of a whole tree that other clients may be changing, without omitting anything silently."""
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import aclosing, closing
@@ -61,7 +59,7 @@ class TreeReader:
         self._visited = array("q")
         self.unreadable = 0
 
-    async def __aiter__(self) -> AsyncGenerator[Inode | OpenFile, None]:
+    async def __aiter__(self) -> AsyncGenerator[Inode | OpenFile]:
         started_at = self._context.now()
         pages = await self._pages()
         first = await anext(pages)
@@ -125,7 +123,7 @@ class TreeReader:
             return await open_file(self._context, self._principal, inode.path, is_download=True)
         except PermissionDenied:
             self.unreadable += 1
-        except (FileNotFound, NotAFile, NotADirectory):
+        except FileNotFound, NotAFile, NotADirectory:
             if await self._current_path(inode.id) is not None:
                 raise _moved() from None
         return None
@@ -158,7 +156,7 @@ class TreeReader:
 
 def read_ahead(
     inodes: Iterable[Inode] | AsyncIterable[Inode], open_entry: Callable[[Inode], Awaitable[Entry]], max_bytes: int
-) -> AsyncGenerator[Entry, None]:
+) -> AsyncGenerator[Entry]:
     """
     Open several entries at once, and yield them in order. The caller closes the readers and the generator.
 

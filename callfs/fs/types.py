@@ -1,7 +1,5 @@
 """The arguments and results of file operations. Those of writes are in :mod:`callfs.fs.write.spec`."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
@@ -22,7 +20,7 @@ class OpenFile(msgspec.Struct, frozen=True):
     inode: Inode
     reader: IBlobReader
 
-    async def chunks(self, span: ByteRange | None = None) -> AsyncGenerator[bytes, None]:
+    async def chunks(self, span: ByteRange | None = None) -> AsyncGenerator[bytes]:
         """Yield the content, or a range of it."""
         span = span or ByteRange(0, self.inode.size)
         await prepare_read(self.reader, span.start, span.length)

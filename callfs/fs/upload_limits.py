@@ -5,8 +5,6 @@ The uploads of tokens count by ``sub``, apart from their user's own. One custome
 block the others, or its back end.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The usage of directories and users, as far as a principal may see it."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple

@@ -8,8 +8,6 @@ Unknown keys are not cached, so a new key works immediately. A random ID in a us
 earlier user with the same name.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Iterable, Sequence

@@ -1,7 +1,5 @@
 """WebDAV write locks: taking, refreshing, releasing and finding them, and deleting expired ones."""
 
-from __future__ import annotations
-
 import uuid
 from contextlib import suppress
 

@@ -7,8 +7,6 @@ A garbage collector reads its page of the queue first and the leases second, so 
 backup's export references.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from twisted.internet.interfaces import IReactorTime

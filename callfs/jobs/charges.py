@@ -1,7 +1,5 @@
 """Charges the files of moved trees to their movers; see :mod:`callfs.metadata.decisions.tree.charges`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial

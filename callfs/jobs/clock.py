@@ -15,8 +15,6 @@ A node that starts with a fast clock is in doubt for up to 20 seconds, or 35 on 
 lasts until the clock is corrected. Credentials follow a corrected clock at once, unless it is behind the last run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple

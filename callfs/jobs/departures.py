@@ -5,8 +5,6 @@ A node that has ever registered a data directory is never forgotten here, and ne
 Forgetting a running node loses nothing, because its next heartbeat registers it again.
 """
 
-from __future__ import annotations
-
 from twisted.logger import Logger
 
 from callfs.errors import CallFSError, Conflict, PeerUnavailable

@@ -1,7 +1,5 @@
 """Notices that two running diskless nodes have the same ID. The store refuses that for nodes with a disk."""
 
-from __future__ import annotations
-
 from callfs.errors import CallFSError
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Instance

@@ -1,7 +1,5 @@
 """Begins an epoch when a node starts; see :mod:`callfs.fs.changes.epochs`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Deletes the oldest entries of the change feed."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from statistics import fmean
 

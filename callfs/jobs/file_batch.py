@@ -5,8 +5,6 @@ A batch works on several files at once, and returns a cursor for the next batch.
 reason, and the others proceed.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import suppress

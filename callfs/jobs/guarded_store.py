@@ -5,8 +5,6 @@ Two kinds of callers use a store without guards. The main process applies its wo
 they have passed the workers' own guards. Offline commands run none of the jobs that the guards consult.
 """
 
-from __future__ import annotations
-
 from callfs.jobs.purge.held_retention import RetentionGuard
 from callfs.jobs.purge.space_requests import SpaceRequests
 from callfs.jobs.rewinds.watch import RewindGuard

@@ -1,7 +1,5 @@
 """Periodic registration of a node in the metadata store, which tells its peers that it is alive and where it is."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

@@ -5,8 +5,6 @@ A lease is a record that its holder keeps changing. It has expired for another n
 value for the lease's duration, by its own monotonic clock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TypeVar

@@ -1,7 +1,5 @@
 """Releases the locks and uploads of ended credentials; see :mod:`callfs.fs.leftovers`."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from callfs.fs.filesystem import Filesystem

@@ -5,8 +5,6 @@ Each expiry is an ordinary command that is refused if its target has changed sin
 therefore only avoids duplicate work.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
@@ -274,9 +272,9 @@ class _BucketPass:
     async def _count(self, expiry: Awaitable[object]) -> bool:
         try:
             await expiry
-        except (FileNotFound, NotFound):
+        except FileNotFound, NotFound:
             return False
-        except (PermissionDenied, ResourceLocked):
+        except PermissionDenied, ResourceLocked:
             self._refused += 1
             return False
         self._expired += 1

@@ -10,8 +10,6 @@ Shared state means the metadata store and the bucket; each node maintains its ow
 seconds after the holder stops, or about 20 seconds after a crash, and continues from its stored progress.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable
 from contextlib import suppress
@@ -62,7 +60,7 @@ class MaintenanceLease(PeriodicService):
             is_held = not has_leases or await self._lease.hold(int(self._has_bucket()), self._message())
         except InsufficientStorage:
             is_held = True  # a full store cannot record a holder, and maintenance is what frees it
-        except (MetadataUnavailable, OutcomeUnknown, ServiceUnavailable):
+        except MetadataUnavailable, OutcomeUnknown, ServiceUnavailable:
             context.maintenance.received = {}  # each node must now find out and report what is wrong
             return  # the store logs its own outages
         if is_held:

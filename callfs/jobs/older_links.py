@@ -1,7 +1,5 @@
 """Upgrades the administrators' links from before format 4, so that they end when their target becomes private."""
 
-from __future__ import annotations
-
 from callfs.fs.links.shared import SharedLinks
 from callfs.jobs.services import new_job
 from callfs.runtime.periodic_job import PeriodicService

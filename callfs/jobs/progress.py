@@ -1,7 +1,5 @@
 """The stored progress of jobs on shared state, from which the next holder of the maintenance lease continues."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Generic, TypeVar

@@ -1,7 +1,5 @@
 """The main process's part of :mod:`callfs.backends.read_cache`: it decides which files the cache may have."""
 
-from __future__ import annotations
-
 import errno
 import math
 from collections.abc import Callable, Collection, Sequence

@@ -1,7 +1,5 @@
 """The service that holds all background jobs of a node, and the factory for their periodic work."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 
 from twisted.application.service import MultiService, Service

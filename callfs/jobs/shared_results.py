@@ -1,7 +1,5 @@
 """Results that the holder of the maintenance lease passes to the other nodes, inside the lease that they poll."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Generic, TypeVar

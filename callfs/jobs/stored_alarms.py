@@ -1,7 +1,5 @@
 """Alarms about the whole store. They are records, so every node reports them and they outlast a restart."""
 
-from __future__ import annotations
-
 import math
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """The job that stores the usage totals. Its lease only avoids duplicate work; see :mod:`callfs.fs.usage.steps`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 

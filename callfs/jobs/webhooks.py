@@ -8,8 +8,6 @@ the last two steps repeats that message. Each write asserts the webhook and its 
 has lost the lease cannot move the cursor back, and a removed webhook leaves no record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass

@@ -7,5 +7,3 @@ Locks on paths, which only avoid wasted work, and on quotas.
 - ``shared``: gives workers access to the main process's lock service
 - ``instrumented``: counts and times the operations of a lock service
 """
-
-from __future__ import annotations

@@ -1,7 +1,5 @@
 """Counts and times lock operations."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TypeVar
 

@@ -1,7 +1,5 @@
 """The interface of the lock services."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import Deferred
 from zope.interface import Attribute, Interface
 

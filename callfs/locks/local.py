@@ -1,7 +1,5 @@
 """Locks paths within one process."""
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 from collections.abc import Callable
 

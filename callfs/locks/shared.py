@@ -1,7 +1,5 @@
 """Gives a node's workers access to the lock service of its main process."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import msgspec

@@ -39,5 +39,3 @@ characters. Moves can nest directories to any depth, but a request walks at most
 - ``export_format``: the records of an export
 - ``export/``: export from one store and import into another, as JSON Lines
 """
-
-from __future__ import annotations

@@ -1,7 +1,5 @@
 """The stored records of users, groups, keys and sessions. Exports contain all but the sessions."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from typing import Literal

@@ -1,7 +1,5 @@
 """The last step in upgrading a store on a database server to format 3."""
 
-from __future__ import annotations
-
 from callfs import paths
 from callfs.metadata.commands import Activate
 from callfs.metadata.decisions.root_values import needs_conversion

@@ -5,8 +5,6 @@ Emacs keeps its backup, so only the name distinguishes its save from log rotatio
 :mod:`callfs.metadata.vacancies`.
 """
 
-from __future__ import annotations
-
 import re
 
 from callfs import paths

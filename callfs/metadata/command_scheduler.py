@@ -10,8 +10,6 @@ commands would occupy connections while waiting for each other's row locks, and 
 conflicts.
 """
 
-from __future__ import annotations
-
 import math
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Mapping

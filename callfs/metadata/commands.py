@@ -8,8 +8,6 @@ layer already made (permissions, existence, the expected generation), because th
 During a rolling upgrade, :mod:`callfs.metadata.rolling_upgrade` lowers or refuses what older nodes cannot apply.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import ClassVar, Generic, TypeVar
 

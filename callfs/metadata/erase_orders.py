@@ -9,8 +9,6 @@ and only an order with a greater one deletes it. An order that arrives late, or 
 back, therefore spares newer uploads whatever the clocks say.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 import msgspec

@@ -13,8 +13,6 @@ Binary data is base64-encoded, and timestamps are microseconds since 1970. Garba
 the progress of jobs are specific to a store, and are not exported.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence

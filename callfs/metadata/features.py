@@ -1,7 +1,5 @@
 """Features that a cluster can use only once all its nodes support them."""
 
-from __future__ import annotations
-
 import enum
 from typing import Protocol
 

@@ -8,8 +8,6 @@ record's, so trimming must keep that record.
 A moved or removed tree is one entry. Replaying the feed reproduces the tree.
 """
 
-from __future__ import annotations
-
 import enum
 
 import msgspec

@@ -1,7 +1,5 @@
 """Recognizes the database of the original CallFS server, which was written in Go."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from callfs.metadata.interfaces import StoreUnusable

@@ -1,7 +1,5 @@
 """Counts and times the operations of a metadata store."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, TypeVar
 

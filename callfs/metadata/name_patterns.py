@@ -5,8 +5,6 @@ Case and Unicode normalization are always ignored. Words also ignore accents, an
 UI has the same rules in ``callfs/web/ui/static/common/words.js``.
 """
 
-from __future__ import annotations
-
 import fnmatch
 import re
 import unicodedata

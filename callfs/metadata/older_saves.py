@@ -5,8 +5,6 @@ Their commands cannot decide readers, so the proposing node reads the tree and d
 vacancies: a rename to a backup name marks the file, and the next file at the old name searches for that mark.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any

@@ -7,8 +7,6 @@ A directory's *child quota* supplies the limits that its immediate subdirectorie
 stored only in that directory, so it costs nothing per subdirectory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from functools import lru_cache
 

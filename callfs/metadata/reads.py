@@ -1,7 +1,5 @@
 """The read methods of a metadata store, implemented on top of each store's query functions."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from itertools import compress

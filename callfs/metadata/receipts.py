@@ -6,8 +6,6 @@ leads to one server and commits in order, so its latest command stands for all e
 connection does not, because that may already lead to the server's successor.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Hashable, Sequence
 from typing import Any, NamedTuple
 

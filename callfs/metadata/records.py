@@ -45,8 +45,6 @@ Key                              Exported  Value
 ===============================  ========  ==================================================================
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import AsyncIterator, Awaitable, Sequence
 from dataclasses import dataclass

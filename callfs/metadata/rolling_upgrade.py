@@ -15,8 +15,6 @@ Ask the store for its level with ``supports`` or ``require`` only if code must k
 ``tests/test_architecture.py`` lists the modules that do.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, NamedTuple, TypeVar, cast
 

@@ -1,7 +1,5 @@
 """The request and the result of a search in a store."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import cached_property

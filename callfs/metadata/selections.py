@@ -4,8 +4,6 @@ The sets of inodes that a store can find without reading the others.
 The SQL stores have a partial index for each. The database maintains it, so it also covers older nodes' writes.
 """
 
-from __future__ import annotations
-
 import enum
 
 

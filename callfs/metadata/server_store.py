@@ -5,8 +5,6 @@ Each node reports the level that it supports. The store's level is the highest t
 has reached before. A process polls the reports only until it has reached its own level.
 """
 
-from __future__ import annotations
-
 import math
 from abc import abstractmethod
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The records that connect a client's requests for at most a minute. Exports omit them."""
 
-from __future__ import annotations
-
 import msgspec
 
 from callfs.metadata.records import RecordKind

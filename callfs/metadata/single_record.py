@@ -1,7 +1,5 @@
 """A record with a fixed name that several nodes change."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Generic, TypeVar

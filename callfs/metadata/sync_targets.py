@@ -4,8 +4,6 @@ The progress of ``callfs sync`` into a directory, by the directory's ID.
 The record is in the target's own store, so a backup of the target has the cursor that matches its files.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from callfs.metadata.records import RecordKind

@@ -7,8 +7,6 @@ Each attribute is declared here once, and the sets that other modules use are de
 change or reorder released declarations: Raft nodes replay old commands, and must store the same bytes.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 from typing import NamedTuple

@@ -4,8 +4,6 @@ The timeline of a store on a database server: the period since its last import o
 Within one timeline, the feed and the counter only grow; see :mod:`callfs.jobs.rewinds`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

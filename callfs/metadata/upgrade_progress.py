@@ -1,7 +1,5 @@
 """Rate-limited progress logging for metadata upgrades."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

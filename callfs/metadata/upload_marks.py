@@ -5,8 +5,6 @@ A mark applies only while the path has the content that the upload was to replac
 :mod:`callfs.fs.handles.resuming` describes its effect.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 import msgspec

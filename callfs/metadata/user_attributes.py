@@ -5,8 +5,6 @@ Each key is a system attribute of its own, so that concurrent changes to differe
 Values are stored with a leading ``=``, because an empty string in a change removes the key.
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections.abc import Mapping

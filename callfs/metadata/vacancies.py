@@ -5,8 +5,6 @@ Programs save a file by taking it away and putting another in its place, in seve
 at a vacated name is the *successor*. :mod:`callfs.metadata.decisions.namespace.saves` decides what it inherits.
 """
 
-from __future__ import annotations
-
 import hashlib
 import unicodedata
 from typing import Literal

@@ -1,7 +1,5 @@
 """A tree of blobs, laid out as ``<2>/<id>`` like a data directory and filled with hard links or else copies."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

@@ -1,7 +1,5 @@
 """The files and directories of a metadata store or a backup, with their inline data. Methods block."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import sqlite3

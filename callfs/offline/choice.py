@@ -1,7 +1,5 @@
 """Selects the backup to restore from a directory, and names those that the restore passes over."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path

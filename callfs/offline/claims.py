@@ -5,8 +5,6 @@ Every backup carries the claim of its installation, and the highest claim wins. 
 successor's first backup, and needs neither a clock nor a deletion.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Produces the verified content of a file from its inline data, copies or shards, wherever they are."""
 
-from __future__ import annotations
-
 import os
 from collections import deque
 from collections.abc import Callable, Generator, Iterator, Sequence
@@ -22,7 +20,7 @@ from callfs.offline.catalog import blobs_needed
 from callfs.storage.erasure.codec import decode, encode
 from callfs.storage.erasure.stripes import ChunkChecksums, Stripes, StripeSplitter
 
-Chunks = Generator[bytes, None, None]
+Chunks = Generator[bytes]
 
 _READ_BYTES = 1 << 20
 

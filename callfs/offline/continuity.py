@@ -8,8 +8,6 @@ It takes two steps. The claims tell whether the store's installation is the owne
 positions then tell whether the store descends from the newest backup of its own series.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

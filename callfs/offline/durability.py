@@ -1,7 +1,5 @@
 """Makes a tree of new files durable."""
 
-from __future__ import annotations
-
 import errno
 import os
 from pathlib import Path

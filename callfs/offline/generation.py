@@ -20,8 +20,6 @@ see :meth:`callfs.offline.blob_tree.BlobTree.name_of`.
 While the backup is in progress, the directory is named ``unfinished``.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable
@@ -245,7 +243,7 @@ def describe_size(generation: Path) -> str:
         with open(generation / METADATA, "rb") as export:
             if not about.key and msgspec.json.decode(export.readline(4096), type=Header).store_id != about.store_id:
                 return f"{MANIFEST} does not match {METADATA}"
-    except (OSError, IndexError, ValueError, msgspec.DecodeError):
+    except OSError, IndexError, ValueError, msgspec.DecodeError:
         return "damaged"
     return "damaged" if (count := _entry_count(generation)) is None else count_text(count, "entry", "entries")
 

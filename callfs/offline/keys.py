@@ -4,8 +4,6 @@ The keys of a command. It confirms them against each store, data directory and b
 All functions that confirm keys raise :class:`callfs.errors.KeysUnusable` if one is missing or wrong.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from contextlib import suppress

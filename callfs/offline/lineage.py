@@ -5,8 +5,6 @@ Each restore of the metadata starts a new *installation*. Its ID is an exported 
 share it, and it survives a migration or a conversion.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterable, Iterator
 from pathlib import Path

@@ -16,8 +16,6 @@ it has made since. Backups from before release 0.7.0 have no line, and belong to
 All functions take the manifests of one store's backups, with each series in order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Fills an empty metadata store from an export, a backup or a salvage."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager

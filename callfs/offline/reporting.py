@@ -1,7 +1,5 @@
 """How an offline operation reports its results."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass

@@ -22,8 +22,6 @@ version has raised the store's *format*. The copy is therefore put back only ove
 Only the holder of the database's lock changes these files. All functions block.
 """
 
-from __future__ import annotations
-
 import filecmp
 import json
 import os
@@ -101,7 +99,7 @@ class SavedMetadata:
         if self._identity is not None and self._identity.exists():
             try:
                 layout = max(layout, json.loads(self._identity.read_bytes())["version"])
-            except (ValueError, KeyError, TypeError):
+            except ValueError, KeyError, TypeError:
                 return None
         return [schema, layout]
 

@@ -5,8 +5,6 @@ They are saved only on request, because they give a reader of the backup access 
 secret and a stored key's digest yield a browser session, and the key secret yields the secrets of all S3 keys.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 import tempfile
@@ -75,7 +73,7 @@ def read_secrets(generation: Path, keys: BackupKeys) -> SavedSecrets | None:
     try:
         with keys.open(generation / SECRETS) as file:
             saved = msgspec.json.decode(file.read(), type=SavedSecrets)
-    except (OSError, ValueError, msgspec.DecodeError):
+    except OSError, ValueError, msgspec.DecodeError:
         return None
     with suppress(NoBackup):
         if settings := read_settings(generation, keys.keyring.confirmed.values()):

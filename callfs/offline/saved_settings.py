@@ -6,8 +6,6 @@ one, and otherwise a key of the store. The owner's recovery file has the recover
 secrets change. All functions block.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """The newest backups at the source of a restore, which its installation records. Everything here blocks."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The local files of a SQLite or Raft store."""
 
-from __future__ import annotations
-
 import sqlite3
 import time
 from contextlib import closing, suppress

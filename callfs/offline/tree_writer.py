@@ -6,8 +6,6 @@ the target. Files are written under temporary names. A batch of them is synced a
 so a final name always has complete content, even after a power failure.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -31,5 +31,3 @@ that it detects deliberately broken cores.
 ``errors.py``                Reasons for rejecting a proposal
 ===========================  ============================================================================
 """
-
-from __future__ import annotations

@@ -15,8 +15,6 @@ reactor iteration result in one batch of entries and messages, and one write.
         serve ready.reads             # from the local state machine, immediately
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from callfs.raft.election import Election

@@ -1,7 +1,5 @@
 """Protocol tables: the action for each message type and role, and the handling of older and newer terms."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 

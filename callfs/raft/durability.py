@@ -1,7 +1,5 @@
 """Tracks which log entries and hard state are durable, and holds dependent messages (etcd's ``unstable``)."""
 
-from __future__ import annotations
-
 from collections import deque
 
 import msgspec

@@ -1,7 +1,5 @@
 """Leader election: the election timer, and granting and counting votes (thesis 3.4, 3.6, 4.2.3, 6.2, 9.6)."""
 
-from __future__ import annotations
-
 from callfs.raft.membership import Membership
 from callfs.raft.messages import Sender, VoteRequest, VoteResponse
 from callfs.raft.quorum import Outcome, tally

@@ -1,7 +1,5 @@
 """Reasons the core rejects a proposal."""
 
-from __future__ import annotations
-
 import enum
 
 

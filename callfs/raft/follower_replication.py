@@ -1,7 +1,5 @@
 """The follower's side of log replication (thesis 3.5, figure 3.1 "Receiver implementation")."""
 
-from __future__ import annotations
-
 import msgspec
 
 from callfs.raft.membership import decode_membership

@@ -1,7 +1,5 @@
 """Leadership transfer (thesis 3.10)."""
 
-from __future__ import annotations
-
 from callfs.raft.errors import Refusal
 from callfs.raft.messages import TimeoutNow
 from callfs.raft.replication import Replication

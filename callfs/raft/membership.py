@@ -1,7 +1,5 @@
 """Cluster membership and single-server membership changes (thesis 4.1)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TypeAlias
 

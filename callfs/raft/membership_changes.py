@@ -1,7 +1,5 @@
 """The leader's side of membership changes (thesis 4.1, 4.2.1, 4.2.2)."""
 
-from __future__ import annotations
-
 from callfs.raft.errors import Refusal
 from callfs.raft.membership import Disown, MembershipChange, Promote, RemoveMember, apply_change, encode_membership
 from callfs.raft.messages import EntryKind, Removed

@@ -1,7 +1,5 @@
 """Routes each message to the responsible component of the core, following the tables in ``dispatch.py``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

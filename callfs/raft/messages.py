@@ -9,8 +9,6 @@ Terms and log indexes start at 1, and 0 means "before the first". Entries are nu
 cycles, so they are excluded from Python's garbage collector (``gc=False``, as for similar structs elsewhere).
 """
 
-from __future__ import annotations
-
 import enum
 from typing import Annotated, TypeAlias
 

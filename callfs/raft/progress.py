@@ -1,7 +1,5 @@
 """The leader's view of a follower's replication progress, with the same three states as etcd."""
 
-from __future__ import annotations
-
 import enum
 from collections import deque
 

@@ -1,7 +1,5 @@
 """Size limits on the commands that a leader accepts, both per command and for the in-memory log as a whole."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from callfs.raft.errors import Refusal

@@ -1,7 +1,5 @@
 """Quorum calculations for votes and log indexes."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Collection, Mapping, Sequence
 

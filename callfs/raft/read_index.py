@@ -15,8 +15,6 @@ A request can be delayed, so it proves nothing about any other read. Reads are n
 sent, and a request never counts toward a round.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import msgspec

@@ -1,7 +1,5 @@
 """The leader's side of log replication: sending entries and committing them (thesis 3.5, 3.6, 10.2)."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from callfs.raft.messages import Append, AppendRejection, AppendResponse, Heartbeat, HeartbeatResponse

@@ -1,7 +1,5 @@
 """A node's roles and the transitions between them (thesis 3.3, figure 3.3)."""
 
-from __future__ import annotations
-
 from callfs.raft.election import Election, ElectionTimer
 from callfs.raft.follower_replication import Follower
 from callfs.raft.leadership_transfer import LeadershipTransfer

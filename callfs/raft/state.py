@@ -1,7 +1,5 @@
 """The Raft state shared by all components of the core."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

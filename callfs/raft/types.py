@@ -1,7 +1,5 @@
 """The input and output types of the core."""
 
-from __future__ import annotations
-
 import enum
 from typing import Protocol
 

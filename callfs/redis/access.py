@@ -1,7 +1,5 @@
 """Connection settings for a Redis server: address, credentials and TLS."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from pathlib import Path
@@ -88,7 +86,7 @@ def split_address(address: str) -> tuple[str, int]:
 def _load_trust_root(path: Path) -> Any:
     try:
         certificates = [Certificate.loadPEM(pem) for pem in _PEM_CERTIFICATE.findall(path.read_bytes())]
-    except (OSError, crypto.Error):
+    except OSError, crypto.Error:
         certificates = []
     if not certificates:
         raise UnusableCAFile(f"{path} has no usable certificates: it should be a PEM file of the server's CA")

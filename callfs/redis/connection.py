@@ -1,7 +1,5 @@
 """Connects to a Redis server, sends commands, and times out replies."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Errors of the Redis client, and their translation into errors for the caller."""
 
-from __future__ import annotations
-
 import re
 
 from callfs.errors import CallFSError, InsufficientStorage, InternalError, MetadataUnavailable

@@ -6,8 +6,6 @@ password, waits indefinitely for a free connection, and allows only one request 
 pipelines requests on shared connections, which works because Redis replies in order.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The SHA-256 of a stream, computed in a second thread while the first one produces or parses the data."""
 
-from __future__ import annotations
-
 import hashlib
 import threading
 

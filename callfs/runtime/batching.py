@@ -1,7 +1,5 @@
 """Delays work briefly, so that the work of many requests can be done in one batch."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sized
 
 from twisted.internet.interfaces import IReactorFromThreads

@@ -1,7 +1,5 @@
 """Finds the block devices below a path in sysfs. Everything in this module blocks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

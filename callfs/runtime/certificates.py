@@ -1,7 +1,5 @@
 """Creates the keys and X.509 certificates for ``callfs tls``, ``callfs cluster`` and automatic HTTPS."""
 
-from __future__ import annotations
-
 import datetime
 import ipaddress
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Finds the cgroups that limit a process. Supports cgroup v1 and v2."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path, PurePosixPath

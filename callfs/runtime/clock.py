@@ -1,7 +1,5 @@
 """A node's wall clock, which follows the system clock as far as :mod:`callfs.jobs.clock` trusts it."""
 
-from __future__ import annotations
-
 import mmap
 import time
 from collections.abc import Callable

@@ -9,8 +9,6 @@ Without copy-on-write, btrfs keeps no checksums, and a scrub cannot update a mir
 therefore turned off only for databases, and only on a file system with one device.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import struct

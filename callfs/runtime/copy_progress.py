@@ -1,7 +1,5 @@
 """Reports the bytes that the kernel copies for a write, which never pass through the code that holds its turn."""
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 
 from callfs.runtime.fair_queue import Turn

@@ -1,7 +1,5 @@
 """Counts the CPU cores that this process may use, based on its affinity mask and its cgroup limits."""
 
-from __future__ import annotations
-
 import math
 import os
 from contextlib import suppress

@@ -4,8 +4,6 @@ Helpers for coroutines and Deferreds.
 CallFS uses coroutines internally, returns Deferreds at boundaries, and shields commits from cancellation.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Coroutine, Sequence
 from contextvars import copy_context

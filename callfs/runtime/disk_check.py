@@ -5,8 +5,6 @@ There are two witnesses: ``/etc/fstab``, and a record of the file system on whic
 The record decides only while the directory is empty or missing, so that content may be moved to another disk.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 from contextlib import suppress

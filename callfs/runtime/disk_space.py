@@ -1,7 +1,5 @@
 """Distinguishes a full disk from a broken one, and keeps an emergency reserve. Everything in this module blocks."""
 
-from __future__ import annotations
-
 import errno
 import os
 import tempfile

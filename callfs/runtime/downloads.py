@@ -9,8 +9,6 @@ Suspending costs nothing if the content is on a disk. A bucket's object or a sha
 download that pauses after little progress is taken for a slow reader, and gets more time.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager

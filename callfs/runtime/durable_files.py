@@ -1,7 +1,5 @@
 """Creates directories and small files durably. Everything in this module blocks."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -4,8 +4,6 @@ Named steps of an operation at which a test can inject a failure, pause, or kill
 Failpoints are passed as parameters instead of being global, because tests run several nodes in one process.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 Failpoint = Callable[[str], None]

@@ -1,7 +1,5 @@
 """Logs background failures: in one line if the cause is expected, and with a traceback otherwise."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.logger import Logger

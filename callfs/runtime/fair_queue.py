@@ -11,8 +11,6 @@ A queue in which clients take turns for a limited resource, such as memory or a 
 Finding the next new request costs time in proportion to the number of distinct ranks, not of clients.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field

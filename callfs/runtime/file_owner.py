@@ -1,7 +1,5 @@
 """Detects when root writes among another user's files, and transfers the files it creates to that user."""
 
-from __future__ import annotations
-
 import os
 import stat
 import sys

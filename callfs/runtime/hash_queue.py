@@ -1,7 +1,5 @@
 """Hashes a stream in its own thread, while the reactor receives it and another thread writes it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from twisted.internet.interfaces import IReactorFromThreads

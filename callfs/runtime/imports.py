@@ -1,7 +1,5 @@
 """Excludes imported modules from garbage collection."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Iterator
 from contextlib import contextmanager

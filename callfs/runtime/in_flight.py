@@ -5,8 +5,6 @@ The results arrive in the order of the entries, and so does the first error. A l
 it had waited for each entry.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
@@ -38,7 +36,7 @@ async def in_order(
     *,
     share: Callable[[E], float] = lambda _: 0,
     release: Callable[[R], None] | None = None,
-) -> AsyncGenerator[R, None]:
+) -> AsyncGenerator[R]:
     """
     Start ``work`` on each entry in turn, at most ``limit`` at a time, and yield the results in that order.
 
@@ -95,7 +93,7 @@ async def filter_in_order(entries: Sequence[E], work: Work[E, bool], limit: int 
     return list(compress(entries, await map_in_order(entries, work, limit)))
 
 
-async def _iterate(entries: Iterable[E] | AsyncIterable[E]) -> AsyncGenerator[E, None]:
+async def _iterate(entries: Iterable[E] | AsyncIterable[E]) -> AsyncGenerator[E]:
     if isinstance(entries, AsyncIterable):
         async for entry in entries:
             yield entry

@@ -1,7 +1,5 @@
 """Creates proxies for objects that provide zope interfaces."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache, cached_property, partial
 from operator import attrgetter

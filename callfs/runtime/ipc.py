@@ -1,7 +1,5 @@
 """Transport-independent types for calls between the processes of a node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

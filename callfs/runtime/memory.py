@@ -1,7 +1,5 @@
 """Measures the memory that this process may use."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Reads the mount table, and detects disks that should be mounted but are not."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable

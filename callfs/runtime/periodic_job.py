@@ -1,7 +1,5 @@
 """Background jobs that run at an interval, record when they last finished, and log when they are overdue."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable, Callable
 

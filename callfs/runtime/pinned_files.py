@@ -9,8 +9,6 @@ pip, uv and dpkg create new files. A file that is overwritten in place cannot be
 An idle fork server imports this module, which therefore avoids large ones such as ``typing`` and ``pathlib``.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import mmap

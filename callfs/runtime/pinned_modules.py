@@ -8,8 +8,6 @@ Other modules come from the disk as usual, except that a module of CallFS is ref
 An idle fork server imports this module, which therefore avoids large ones such as ``typing`` and ``pathlib``.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import struct

@@ -1,7 +1,5 @@
 """Parses and formats durations, sizes and counts, for the configuration, the command line and messages."""
 
-from __future__ import annotations
-
 import re
 from decimal import Decimal
 

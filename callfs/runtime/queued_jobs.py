@@ -1,7 +1,5 @@
 """Blocking jobs that cost so much that only a few may run at once."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, TypeVar
 

@@ -6,8 +6,6 @@ spare memory of the :class:`callfs.runtime.transfer_memory.TransferMemory`. Cred
 shrinks by not renewing the credit for data that has been read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from callfs.runtime.transfer_memory import TransferMemory

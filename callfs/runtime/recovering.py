@@ -1,7 +1,5 @@
 """Marks restores, rollbacks and changes to accounts, which may use the space that the store keeps for them."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import ContextVar
 from functools import wraps

@@ -9,8 +9,6 @@ A client that closes its connection cannot be told from one that only half-close
 A close therefore drops a request only if that has waited for over :data:`PATIENCE_SECONDS`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable
 from contextvars import ContextVar

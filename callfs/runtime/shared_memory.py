@@ -1,7 +1,5 @@
 """Creates memory that the processes of a node share."""
 
-from __future__ import annotations
-
 import os
 
 # The files in these directories have random names, and are created exclusively.
@@ -17,7 +15,7 @@ def shared_memory(name: str, size_bytes: int) -> int:
     """
     try:
         descriptor = os.memfd_create(name, os.MFD_CLOEXEC)
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         # Builds for old C libraries, such as conda-forge's, lack the function, and a sandbox may forbid the call.
         return _unlinked_file(name, size_bytes)
     os.ftruncate(descriptor, size_bytes)

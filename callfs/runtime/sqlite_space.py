@@ -5,8 +5,6 @@ A full disk, an exhausted quota and a read-only file system are temporary condit
 identifies only the first. It reports the others as I/O errors, like a broken disk.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from pathlib import Path
 

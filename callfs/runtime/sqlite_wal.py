@@ -11,8 +11,6 @@ end of a commit proves that the commit was once intact. The format is described 
 https://sqlite.org/fileformat2.html.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """TCP helpers: send without waiting for the reactor, and track how much data the peer has acknowledged."""
 
-from __future__ import annotations
-
 import fcntl
 import select
 import socket
@@ -259,7 +257,7 @@ def bytes_acked(connection: socket.socket) -> int | None:
 def _send_queue_bytes(connection: socket.socket) -> int | None:
     try:
         result = fcntl.ioctl(connection.fileno(), termios.TIOCOUTQ, _IOCTL_INT.pack(0))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     queued: int = _IOCTL_INT.unpack(result)[0]
     return queued

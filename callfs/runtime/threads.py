@@ -1,7 +1,5 @@
 """Runs blocking functions, either in a thread pool or sequentially in a dedicated thread."""
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable

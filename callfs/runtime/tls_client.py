@@ -8,8 +8,6 @@ The flag is always cleared, because ``SSL_CERT_FILE`` and the system's trust sto
 The client imports this module, so it needs only the standard library.
 """
 
-from __future__ import annotations
-
 import os
 import ssl
 import sys

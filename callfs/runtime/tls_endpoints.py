@@ -11,8 +11,6 @@ Protocols see the same events as with Twisted's TLS layer:
 Only streaming producers are supported.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from OpenSSL import SSL

@@ -5,8 +5,6 @@ Twisted 26 rejects only a mismatch. If a certificate from a trusted CA has no ``
 one, Twisted logs the error and accepts the certificate for every host.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from OpenSSL import SSL, crypto

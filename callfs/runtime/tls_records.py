@@ -6,8 +6,6 @@ with an exception. This module calls OpenSSL directly instead. It is the only on
 names, and it calls only functions that pyOpenSSL needs itself. ``tests/runtime/test_tls_records.py`` lists them.
 """
 
-from __future__ import annotations
-
 import mmap
 import threading
 from typing import Any

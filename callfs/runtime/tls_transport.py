@@ -13,8 +13,6 @@ The transport can lend its encryption to a thread that writes to the socket itse
 The HTTP server uses this transport directly. Raft and the HTTP client use it through ``tls_endpoints.py``.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterable
 from functools import partial

@@ -1,7 +1,5 @@
 """The CAs of :mod:`callfs.runtime.trust_store`, as a trust root for Twisted."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from OpenSSL import SSL

@@ -11,8 +11,6 @@ there is none. Three rules keep that wait harmless:
   Only users get its second half, because one person can appear as many visitors or customers.
 """
 
-from __future__ import annotations
-
 import resource
 import socket
 import sys

@@ -6,8 +6,6 @@ would trust only their own lists, and pyOpenSSL would drop both places if one va
 :mod:`callfs.runtime.tls_trust` for Twisted.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import ssl

@@ -4,8 +4,6 @@ Marks the work of a write whose permissions and quotas have not been checked yet
 Such a write may use free space, but must not purge history to get any.
 """
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 
 from callfs.errors import InsufficientStorage

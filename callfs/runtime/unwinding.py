@@ -6,8 +6,6 @@ must wait, it therefore unwinds its caller, which runs again when the turn has b
 checks against the current state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from dataclasses import dataclass

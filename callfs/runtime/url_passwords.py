@@ -1,7 +1,5 @@
 """Masks the password in a URL."""
 
-from __future__ import annotations
-
 from urllib.parse import urlsplit
 
 

@@ -2,8 +2,6 @@
 Tracks which file the current code is writing, even across nodes. The local backend labels blobs with the path.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from contextvars import ContextVar

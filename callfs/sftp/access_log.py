@@ -1,7 +1,5 @@
 """The access events and metrics of a session. Events have the HTTP status that the same outcome has elsewhere."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -5,8 +5,6 @@ Conch has no strict key exchange. Never add ChaCha20-Poly1305 or an encrypt-then
 the Terrapin attack (CVE-2023-48795) applies to those.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ A session handles its requests one at a time, in order. Its window opens only as
 the next one only when the reply has left, so its memory is bounded in both directions.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Any
 

@@ -7,8 +7,6 @@ An exchange runs on the reactor thread. It takes a few milliseconds, like an RSA
 at most 4096 bits.
 """
 
-from __future__ import annotations
-
 import hashlib
 import secrets
 import struct

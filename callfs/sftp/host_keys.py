@@ -1,7 +1,5 @@
 """The server's host keys, from files or from the metadata store."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from pathlib import Path
 
@@ -53,7 +51,7 @@ def read_files(paths: Sequence[Path]) -> dict[bytes, Key]:
                 found = _by_algorithm([_parse(file.read(_MAX_FILE_BYTES))])
         except OSError as error:
             raise StartupError(f"{problem} can't be read: {error.strerror}") from error
-        except (ValueError, TypeError, AttributeError, UnsupportedAlgorithm):
+        except ValueError, TypeError, AttributeError, UnsupportedAlgorithm:
             raise StartupError(
                 f"{problem} must be a private Ed25519, ECDSA or RSA key (at least {_MIN_RSA_BITS} bits) without a "
                 "passphrase; create one with: ssh-keygen -t ed25519 -N '' -f FILE"

@@ -1,7 +1,5 @@
 """The encoding of SFTP version 3 (draft-ietf-secsh-filexfer-02). Nothing here does I/O."""
 
-from __future__ import annotations
-
 import enum
 import stat
 import struct

@@ -1,7 +1,5 @@
 """The SFTP requests of one session, including the extensions of OpenSSH that CallFS supports."""
 
-from __future__ import annotations
-
 import math
 import struct
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -148,7 +146,7 @@ class Requests:
         try:
             await self._refresh(uses_handle=kind in _ON_HANDLES)
             reply = await handler(self, request)
-        except (Malformed, AuthenticationFailed):
+        except Malformed, AuthenticationFailed:
             raise
         except CallFSError as error:
             reply = packets.failure(error)

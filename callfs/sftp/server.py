@@ -1,7 +1,5 @@
 """The dependencies and the limits that all SFTP connections of a process share."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field

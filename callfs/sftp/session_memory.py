@@ -6,8 +6,6 @@ memory, because that would block all its other requests, and with them a mount. 
 memory, so files that stay open cannot block the transfers of others.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """User authentication (RFC 4252) with a registered public key, or with an API key as the password."""
 
-from __future__ import annotations
-
 from collections import deque
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """One SSH connection: its key exchanges, the bounds on its input and output, and its end."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

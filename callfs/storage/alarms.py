@@ -1,7 +1,5 @@
 """Alarms: problems that a background job has observed, such as a safety brake that stopped it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Reads the state of the cluster from the metadata store, and by probing the nodes."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 
@@ -128,7 +126,7 @@ async def probe_bucket(context: StorageContext) -> bool:
         await with_timeout(stat, _BUCKET_TIMEOUT_SECONDS, context.clock, TimeoutError)
     except BlobMissing:
         pass
-    except (CallFSError, TimeoutError):
+    except CallFSError, TimeoutError:
         return False
     return True
 

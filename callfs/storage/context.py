@@ -1,7 +1,5 @@
 """The dependencies of all code that reads or copies blobs: metadata store, backends, peers, settings and clock."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace

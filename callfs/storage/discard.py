@@ -1,7 +1,5 @@
 """Disposal of blobs that were stored, or may have been, but will never be published."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from twisted.logger import Logger

@@ -4,8 +4,6 @@ The paths by which logs, reports and labels name files that may be in the histor
 The actual path of a retained file contains a control character, and means nothing to users.
 """
 
-from __future__ import annotations
-
 from callfs import paths
 from callfs.metadata.buckets.multipart import is_resumable
 from callfs.metadata.history.items import HIDDEN_DIRECTORIES, Kind, item_path, retained_of

@@ -6,8 +6,6 @@ The verdicts are also here, because ``callfs status`` needs them without the ser
 Codes, kinds and the labels of subjects are published names. Receipts of notifications also store the labels.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import NamedTuple
 

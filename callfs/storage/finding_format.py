@@ -4,8 +4,6 @@ The form in which findings are stored and exchanged, also with other releases.
 Versions up to 0.5.0 ignore the code and the structured subject, and send neither.
 """
 
-from __future__ import annotations
-
 import msgspec
 from msgspec.structs import asdict
 

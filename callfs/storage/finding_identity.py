@@ -5,8 +5,6 @@ Versions up to 0.5.0 send neither the code nor the structured subject. Only this
 which can no longer change. Later releases can send codes and kinds that are unknown here.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

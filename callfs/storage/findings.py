@@ -1,7 +1,5 @@
 """The result of a health check, and the verdict that follows from all results."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import UTC, datetime
 from typing import Any, NamedTuple

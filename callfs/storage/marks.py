@@ -1,7 +1,5 @@
 """Damage marks. A marked copy or shard does not count toward redundancy, and the reconciler replaces it."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Decides whether a reader may close an object or shard that it will have to open again."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from callfs.errors import CallFSError

@@ -1,7 +1,5 @@
 """Settings of the file system layer and its background jobs."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from callfs.model import ErasurePlacement

@@ -1,7 +1,5 @@
 """Waits for a step of a write in several locations at once, and gives up on nodes that have frozen."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any
 

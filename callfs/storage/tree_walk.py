@@ -1,7 +1,5 @@
 """Complete traversal of trees of any depth, using little memory."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Sequence
 
 import msgspec
@@ -13,7 +11,7 @@ from callfs.paths import ELLIPSIS, is_too_long
 _PAGE_SIZE = 1000
 
 
-async def descendant_pages(metadata: IMetadataStore, directory: Inode) -> AsyncGenerator[Sequence[Inode], None]:
+async def descendant_pages(metadata: IMetadataStore, directory: Inode) -> AsyncGenerator[Sequence[Inode]]:
     """Yield all descendants of a directory, in pages. Paths that are too long are truncated."""
     pending = [(directory.id, directory.path.rstrip("/"))]
     while pending:
@@ -28,7 +26,7 @@ async def descendant_pages(metadata: IMetadataStore, directory: Inode) -> AsyncG
 
 async def with_deep_descendants(
     metadata: IMetadataStore, page: Sequence[Inode], top: str = ELLIPSIS
-) -> AsyncGenerator[Inode, None]:
+) -> AsyncGenerator[Inode]:
     """
     Yield the inodes in a page of a walk, and the descendants of the directories that the walk did not enter.
 

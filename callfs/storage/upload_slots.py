@@ -1,7 +1,5 @@
 """The limit on a node's erasure-coded uploads to S3. Clients take turns for its slots."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from typing import Protocol

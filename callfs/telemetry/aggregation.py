@@ -1,7 +1,5 @@
 """Aggregation of metrics across a node's processes. Counts are retained after a process exits."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 

@@ -5,8 +5,6 @@ The audit log is a separate file with one JSON line for each request that tries 
 any protocol feeds both logs by calling :func:`log_request`.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from contextlib import suppress

@@ -6,8 +6,6 @@ Entries carry their priority and fields, so that queries such as ``journalctl -u
 get. See systemd.journal-fields(7) and, for the wire format, systemd's "Native Journal Protocol" page.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Formatting of log events as JSON lines or human-readable text, with secrets redacted."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterable, Mapping
@@ -218,7 +216,7 @@ def timestamp(seconds: float | None) -> str | None:
     """Format a Unix time as RFC 3339 in UTC with microseconds. Return ``None`` if the value is not a valid time."""
     try:
         moment = None if seconds is None else datetime.fromtimestamp(seconds, UTC)
-    except (ValueError, TypeError, OverflowError, OSError):
+    except ValueError, TypeError, OverflowError, OSError:
         return None
     return None if moment is None else moment.isoformat(timespec="microseconds").removesuffix("+00:00") + "Z"
 

@@ -8,8 +8,6 @@ If the output stays full, workers drop and count events instead of blocking. The
 or the journal.
 """
 
-from __future__ import annotations
-
 import fcntl
 import select
 import socket

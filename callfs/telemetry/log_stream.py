@@ -1,7 +1,5 @@
 """Non-blocking output of log lines to a file descriptor that may be full or closed."""
 
-from __future__ import annotations
-
 import json
 import os
 import select

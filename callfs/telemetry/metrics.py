@@ -4,8 +4,6 @@ The Prometheus metrics of a node. Metric names are a stable interface, because d
 Every label has a small, fixed set of values: routes are labeled by their pattern, and unknown methods as ``OTHER``.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Mapping
 from typing import Literal

@@ -1,7 +1,5 @@
 """Logging of outages with one line at the start and one at the end, however many requests are affected."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.interfaces import IReactorTime

@@ -1,7 +1,5 @@
 """Masking of secrets in text, detected by field name, by known value, or by a prefix that precedes secrets."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """The Prometheus registry of a node, with fast lookup of labeled series."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Generic, TypeVar

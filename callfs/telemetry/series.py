@@ -1,7 +1,5 @@
 """Labeled Prometheus counters and histograms that are several times faster than those of prometheus_client."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
 from math import inf

@@ -5,8 +5,6 @@ The web layer sets the origin once per request. Work that the request starts inh
 in a copy of its caller's context. Requests to other nodes propagate it, so that the nodes' logs can be correlated.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from contextvars import ContextVar

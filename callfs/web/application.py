@@ -5,8 +5,6 @@ Klein adds about half to the CPU time of a small download, so plain transfers of
 the same route functions.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from types import MappingProxyType

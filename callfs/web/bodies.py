@@ -1,7 +1,5 @@
 """Decoding of small JSON request bodies, and rejection of unexpected bodies and multipart forms."""
 
-from __future__ import annotations
-
 from typing import Any, ClassVar, TypeVar
 
 import msgspec

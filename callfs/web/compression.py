@@ -5,8 +5,6 @@ A route must ask for this. File content is never compressed, because its ranges 
 bytes. Neither is a response with a secret, because its compressed size would reveal the secret piece by piece.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import AsyncIterator, Mapping
 

@@ -5,8 +5,6 @@ A cross-origin page must send its user's API key explicitly. Credentials that a 
 cookies, are never accepted, so ``Access-Control-Allow-Credentials`` is never sent.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass

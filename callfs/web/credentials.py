@@ -1,7 +1,5 @@
 """The credentials of an HTTP request: the ``Authorization`` header and the session cookie."""
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Mapping of errors to HTTP status codes and JSON responses."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from types import MappingProxyType

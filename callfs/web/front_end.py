@@ -4,8 +4,6 @@ The front end of the REST API and the web UI: pattern routes, bearer tokens and 
 Protocols that differ from it in only a few respects subclass it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 
@@ -118,7 +116,7 @@ class RestFrontEnd(FrontEnd):
         site = incoming.site
         try:
             return await site.application.dispatch(incoming.head.method, raw_path, serve)
-        except (NotFound, MethodNotAllowed):
+        except NotFound, MethodNotAllowed:
             if incoming.route == NO_ROUTE:
                 # Do not reveal to unauthenticated clients which URLs exist.
                 access = site.application.required_access(raw_path)

@@ -6,8 +6,6 @@ Klein is written for ``twisted.web``, but needs only a small part of its request
 both stream with back-pressure as they do without Klein.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextvars import Context, copy_context

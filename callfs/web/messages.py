@@ -1,7 +1,5 @@
 """Transport-independent requests and responses, as seen by routes."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from typing import Any, Protocol

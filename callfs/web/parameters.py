@@ -1,7 +1,5 @@
 """Parsers for query parameters and option headers. Invalid values are rejected, never ignored."""
 
-from __future__ import annotations
-
 import re
 
 from callfs.errors import BadRequest

@@ -1,7 +1,5 @@
 """QR codes in the form that the web UI draws."""
 
-from __future__ import annotations
-
 
 def qr_rows(text: str) -> list[str]:
     """Return the rows of a text's QR code, without a margin. 1 is a dark module, and 0 a light one."""

@@ -1,7 +1,5 @@
 """Parsing and declaration of query parameters, and rejection of mistaken ones."""
 
-from __future__ import annotations
-
 import difflib
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field

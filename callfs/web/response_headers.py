@@ -1,7 +1,5 @@
 """The response headers in the OpenAPI description, in groups for the ``sends`` of an operation."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from callfs.web.query import Parameter

@@ -1,7 +1,5 @@
 """Helpers that build small responses, mostly JSON."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 from urllib.parse import quote

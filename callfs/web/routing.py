@@ -21,8 +21,6 @@ The path is extracted from the raw request target, decoded once by
 the method and its structs are published, and so is a struct's name unless it starts with an underscore.
 """
 
-from __future__ import annotations
-
 import enum
 import inspect
 from collections.abc import Callable, Coroutine, Iterable, Mapping

@@ -1,7 +1,5 @@
 """Helpers for the msgspec types from which validation and the OpenAPI description are derived."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Annotated, Any

@@ -5,8 +5,6 @@ Every kind of write request must classify every option, or this module cannot be
 only if a released version ignores it too, and if that loses nothing, exposes nothing and overwrites nothing.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from contextlib import suppress

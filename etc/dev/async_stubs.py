@@ -1,7 +1,5 @@
 """Write ``callfs/client/aio/methods.pyi``, the types of the methods of ``AsyncClient``. See ``make stubs``."""
 
-from __future__ import annotations
-
 import ast
 import builtins
 import inspect

@@ -42,7 +42,7 @@ def process(files: Client, path: str) -> None:
                 files.change(path, tags={"preview": "none"}, if_match=entry.etag)
             except Unavailable as error:  # one unreadable file must not hold up the others
                 print(f"no thumbnail for {path}: {error}", file=sys.stderr)
-    except (ConnectionFailed, Unavailable):
+    except ConnectionFailed, Unavailable:
         raise  # the client has retried for a minute; the next start continues from the saved cursor
     except CallFSError as error:
         print(f"skipped {path}: {error}", file=sys.stderr)  # for example, it was deleted in the meantime

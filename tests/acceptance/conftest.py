@@ -3,8 +3,6 @@ The daemons of the acceptance tests: one shared by all tests that need only a di
 one per test where something is killed, filled up, or configured in its own way.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 from collections.abc import Callable, Generator, Iterator
@@ -36,7 +34,7 @@ ROOMY_LIMITS = {
 
 
 @pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any]:
     """Show the logs of a failed test's daemons."""
     outcome = yield
     report = outcome.get_result()

@@ -1,7 +1,5 @@
 """Who may call each route of the table, asked of a running node."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

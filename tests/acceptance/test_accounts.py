@@ -1,7 +1,5 @@
 """Stored users, groups and keys on real daemons: the commands, every front end, and revocation across a cluster."""
 
-from __future__ import annotations
-
 import json
 import re
 import signal

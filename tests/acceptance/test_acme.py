@@ -1,7 +1,5 @@
 """Automatic HTTPS: a real daemon with workers, and Pebble as its CA."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Backup and restore: on every metadata store, and killed in the middle."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

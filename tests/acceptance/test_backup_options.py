@@ -1,7 +1,5 @@
 """``callfs backup`` as a scheduled job: its retention options, its JSON, and its failures in the status."""
 
-from __future__ import annotations
-
 import json
 import time
 

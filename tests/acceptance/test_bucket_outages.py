@@ -1,7 +1,5 @@
 """A node whose bucket can't be reached: what it serves and says meanwhile, and that it stops when it is told to."""
 
-from __future__ import annotations
-
 import secrets
 import signal
 import socket

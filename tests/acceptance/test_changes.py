@@ -1,7 +1,5 @@
 """The change feed over HTTP."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import random

@@ -1,7 +1,5 @@
 """Nodes that die, freeze or are misconfigured. Each file has a single copy, so that every failure shows."""
 
-from __future__ import annotations
-
 import secrets
 import signal
 import sys

@@ -1,7 +1,5 @@
 """The metadata server fails under two daemons at work: killed, restarted, stopped where it is."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import secrets

@@ -1,7 +1,5 @@
 """Three daemons on one PostgreSQL, on one Redis, and on none: one tree, and all its bytes, whoever is asked."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import random

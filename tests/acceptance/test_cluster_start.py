@@ -1,7 +1,5 @@
 """A daemon's start and stop beside its metadata server: before it, without it, with the wrong key to it."""
 
-from __future__ import annotations
-
 import secrets
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """What every request and every answer have in common (HTTP API, section 1)."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

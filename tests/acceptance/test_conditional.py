@@ -1,7 +1,5 @@
 """Conditional requests (HTTP API, section 3; RFC 9110, section 13)."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime, parsedate_to_datetime

@@ -1,7 +1,5 @@
 """Copies made on the server: POST and PUT with copy_from."""
 
-from __future__ import annotations
-
 import random
 from urllib.parse import quote
 

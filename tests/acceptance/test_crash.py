@@ -1,7 +1,5 @@
 """SIGKILL at any moment: what was acknowledged is there whole, what wasn't is old or new, nothing is wedged."""
 
-from __future__ import annotations
-
 import os
 import random
 import sys
@@ -69,7 +67,7 @@ class Writer:
                     return
                 self.acknowledged[path] = self.tried[path]
                 enough.release()
-        except (OSError, EOFError):
+        except OSError, EOFError:
             pass
         finally:
             client.close()
@@ -146,7 +144,7 @@ def test_killed_under_moves(start_daemon: StartDaemon) -> None:
                     mover.patch("/here", name="there")
                     enough.release()
                     mover.patch("/there", name="here")
-            except (OSError, EOFError):
+            except OSError, EOFError:
                 mover.close()
 
         thread = threading.Thread(target=move)

@@ -1,7 +1,5 @@
 """Digests of uploads: Content-Digest, Repr-Digest (RFC 9530), Content-MD5."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 

@@ -1,7 +1,5 @@
 """Listings: GET /v1/directories (HTTP API, section 5)."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """Files in shards, as real daemons keep them."""
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import os

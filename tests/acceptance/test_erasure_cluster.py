@@ -5,8 +5,6 @@ is there, and the cluster comes back to its full strength by itself.
 The tests share the cluster and its files; each leaves it whole, with a census of all disks.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """Faults around the daemon: full and read-only disks, a locked, lost or foreign database, wrong set-ups."""
 
-from __future__ import annotations
-
 import hashlib
 import shutil
 import socket

@@ -1,7 +1,5 @@
 """Files and directories one by one: GET, HEAD, POST, PUT, DELETE (HTTP API, section 3)."""
 
-from __future__ import annotations
-
 import base64
 import gzip
 import hashlib

@@ -1,7 +1,5 @@
 """Requests that schemathesis makes from the API's own description."""
 
-from __future__ import annotations
-
 import random
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Ordinary history gives way to writes on full disks, in full metadata stores and under quotas."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

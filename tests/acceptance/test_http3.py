@@ -1,7 +1,5 @@
 """HTTP/3 with a client that shares nothing with the server: that of ngtcp2."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path

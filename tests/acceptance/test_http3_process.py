@@ -1,7 +1,5 @@
 """HTTP/3 in a process of its own: it is one of the node's, for its clients as for its operator."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Iterator

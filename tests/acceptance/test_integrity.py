@@ -1,7 +1,5 @@
 """No front end delivers a damaged byte."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from contextlib import suppress

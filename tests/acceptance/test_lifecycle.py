@@ -1,7 +1,5 @@
 """Starting, stopping, reloading, and what an operator sees: signals, command line, logs."""
 
-from __future__ import annotations
-
 import contextlib
 import importlib.metadata
 import json

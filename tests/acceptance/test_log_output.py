@@ -1,7 +1,5 @@
 """The log of a running daemon whose reader has stopped reading."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

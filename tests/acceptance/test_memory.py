@@ -1,7 +1,5 @@
 """Constant memory: many large transfers at once cost little."""
 
-from __future__ import annotations
-
 import zlib
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,7 +1,5 @@
 """Prometheus metrics (HTTP API, sections 8 and 10)."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

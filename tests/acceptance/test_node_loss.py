@@ -1,7 +1,5 @@
 """A cluster with default settings loses no file to a rolling restart, or to the loss of one node after another."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import shutil

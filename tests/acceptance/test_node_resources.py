@@ -1,7 +1,5 @@
 """A node whose environment runs short: of threads, system calls, disk space or a database server."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

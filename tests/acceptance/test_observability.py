@@ -1,7 +1,5 @@
 """What operators find out later: who changed what, what was slow, which trace a request belongs to."""
 
-from __future__ import annotations
-
 import json
 import signal
 from contextlib import closing

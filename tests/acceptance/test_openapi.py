@@ -1,7 +1,5 @@
 """The OpenAPI description (HTTP API, section 8)."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Rename, move, and change of attributes: PATCH (HTTP API, section 3)."""
 
-from __future__ import annotations
-
 import json
 import threading
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Paths: one decoding, one canonical form, and what is refused (HTTP API, section 2)."""
 
-from __future__ import annotations
-
 import json
 from urllib.parse import quote
 

@@ -1,7 +1,5 @@
 """Who may do what (HTTP API, section 3)."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.acceptance.test_directories import pages

@@ -1,7 +1,5 @@
 """HTTP/1.1 on the wire: limits, malformed requests, pipelining, slow, stalled and vanishing peers."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import json

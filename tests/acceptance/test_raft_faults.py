@@ -1,7 +1,5 @@
 """Three daemons that keep the metadata themselves, at work while some of them die, freeze, or are restarted."""
 
-from __future__ import annotations
-
 import secrets
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Several daemons: what clients are told while nodes die and freeze could have happened one after the other."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import secrets
@@ -121,7 +119,7 @@ class User:
             answer = self._sent(request)
         except ConnectionRefusedError:
             raise
-        except (OSError, EOFError):
+        except OSError, EOFError:
             record.operations.append(Operation(request, invoked, client=self._name))
             return
         if answer.status in ANSWERS[kind]:
@@ -156,7 +154,7 @@ class User:
             answer = self._client.head(f"{self._record.home}/{name}")
         except ConnectionRefusedError:
             raise
-        except (OSError, EOFError):
+        except OSError, EOFError:
             return
         if answer.status in (200, 404):
             size = answer["X-CallFS-Size"] if answer.status == 200 else None
@@ -173,7 +171,7 @@ class User:
             answer = self._client.directory(self._record.home)
         except ConnectionRefusedError:
             raise
-        except (OSError, EOFError):
+        except OSError, EOFError:
             return
         if answer.status != 200:
             assert answer.status == 503, answer

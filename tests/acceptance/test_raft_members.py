@@ -1,7 +1,5 @@
 """Members of a metadata cluster that come and go: a wiped one, and one that joins when the log has been cut."""
 
-from __future__ import annotations
-
 import json
 import secrets
 import shutil

@@ -3,8 +3,6 @@ Three daemons on three machines, at work while the network between them is cut, 
 root can't make machines: there the daemons are on one, and what they say to each other is held up on its way.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import time

@@ -1,7 +1,5 @@
 """A metadata cluster that is upgraded node by node while it serves."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 import sys

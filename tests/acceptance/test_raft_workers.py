@@ -1,7 +1,5 @@
 """Several processes a node, where what they share is among the nodes: metadata in raft, locks in Redis."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Range requests (HTTP API, section 3; RFC 9110, section 14)."""
 
-from __future__ import annotations
-
 import email.parser
 import email.policy
 import random

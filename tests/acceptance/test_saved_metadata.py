@@ -1,7 +1,5 @@
 """The copy of the metadata that an upgrade saves, and what the node and the commands promise meanwhile."""
 
-from __future__ import annotations
-
 import json
 import os
 import sqlite3

@@ -1,7 +1,5 @@
 """S3 beside the local disks of a cluster: as the place of files, and of a second copy of them."""
 
-from __future__ import annotations
-
 import random
 import secrets
 import threading

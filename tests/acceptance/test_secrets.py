@@ -1,7 +1,5 @@
 """What a node keeps to itself: its files, and the secrets that it was given."""
 
-from __future__ import annotations
-
 import base64
 import json
 import stat

@@ -1,7 +1,5 @@
 """The SFTP server of a real daemon, through paramiko."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

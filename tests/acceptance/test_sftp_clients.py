@@ -1,7 +1,5 @@
 """The SFTP server with OpenSSH, sshfs, rclone and restic. Bob belongs to the team whose directory they write."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import shlex

@@ -1,7 +1,5 @@
 """Passwords, second factors, invitations, sessions and OpenID Connect on a node with several workers."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import signal

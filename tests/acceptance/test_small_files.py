@@ -1,7 +1,5 @@
 """Small files in the metadata store (``backend.inline_max_size``), as clients and operators see them."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -5,8 +5,6 @@ In the suite the clients pause so much that other tests aren't slowed down; ``ma
 is told to.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import threading

@@ -1,7 +1,5 @@
 """Clients with few or old algorithms, and the end of a connection."""
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

@@ -1,7 +1,5 @@
 """Any sequence of requests by any users has the outcome that a plain dict says."""
 
-from __future__ import annotations
-
 import itertools
 import secrets
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The daemon as systemd runs it: what it tells, the socket that it is given, and what the unit forbids."""
 
-from __future__ import annotations
-
 import re
 import signal
 import socket

@@ -1,7 +1,5 @@
 """HTTPS as users and operators meet it."""
 
-from __future__ import annotations
-
 import signal
 import socket
 import ssl

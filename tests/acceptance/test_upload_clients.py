@@ -1,7 +1,5 @@
 """Clients of tus that people have, as their registries give them, and as the guide uses them."""
 
-from __future__ import annotations
-
 import random
 import threading
 from collections.abc import Iterator

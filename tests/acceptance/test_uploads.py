@@ -1,7 +1,5 @@
 """Uploads that can be resumed, by tus 1.0."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import random

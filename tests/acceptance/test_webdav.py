@@ -1,7 +1,5 @@
 """WebDAV at /dav/: the clients that people have, and what is different from the rest of the API."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

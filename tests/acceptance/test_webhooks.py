@@ -1,7 +1,5 @@
 """Webhooks from real daemons to receivers on loopback ports. The reference library verifies the signatures."""
 
-from __future__ import annotations
-
 import json
 import re
 import signal

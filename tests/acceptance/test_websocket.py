@@ -1,7 +1,5 @@
 """Files over WebSocket (HTTP API, section 4; RFC 6455)."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import random

@@ -1,7 +1,5 @@
 """Any process of a node is killed at any moment, under a load of everything that users do."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal
@@ -165,5 +163,5 @@ def has_ended(pid: int) -> bool:
     """Whether a process is gone, or only its exit status is left."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "Z"
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return True

@@ -1,7 +1,5 @@
 """Several processes that serve one node: nobody outside can tell them from one, and any of them may die."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading
@@ -123,7 +121,7 @@ class Overwriter:
             content = self._least + content_of(self._path, version) + b"%d" % version
             try:
                 assert client.put(self._path, content, self._query).status in (200, 201)
-            except (OSError, EOFError):
+            except OSError, EOFError:
                 client.close()
                 unsure.add(content)
                 continue

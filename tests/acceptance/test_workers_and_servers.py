@@ -1,7 +1,5 @@
 """Several processes that serve one node whose metadata is on a server: each is a client of it."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading
@@ -42,7 +40,7 @@ class Overwriter:
         for version in count():
             try:
                 status = client.put(self._path, b"%d" % version).status
-            except (OSError, EOFError):
+            except OSError, EOFError:
                 client.close()
                 status = 0
             if status not in (200, 201):

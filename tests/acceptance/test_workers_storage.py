@@ -1,7 +1,5 @@
 """Several processes that serve one node, each with its own way to the bucket and to other nodes."""
 
-from __future__ import annotations
-
 import random
 import secrets
 from pathlib import Path

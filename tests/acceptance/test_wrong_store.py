@@ -1,7 +1,5 @@
 """A node whose configuration leads to an empty metadata store: it refuses to start, and leaves that as it is."""
 
-from __future__ import annotations
-
 import secrets
 from pathlib import Path
 from typing import Any

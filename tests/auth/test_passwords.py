@@ -1,7 +1,5 @@
 """The cost and the concurrency of password hashing."""
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 from argon2 import PasswordHasher

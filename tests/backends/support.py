@@ -1,7 +1,5 @@
 """Local backends on real folders, with a thread pool that ends with the test."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A backend that reports how long its operations take."""
 
-from __future__ import annotations
-
 import itertools
 
 from twisted.internet.defer import Deferred, succeed

@@ -1,7 +1,5 @@
 """Blobs in memory."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import TestCase
 
 from callfs.backends.interfaces import IBlobBackend

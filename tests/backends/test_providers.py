@@ -1,7 +1,5 @@
 """No backend escapes the contract."""
 
-from __future__ import annotations
-
 import callfs.backends
 import tests.backends
 from callfs.backends.interfaces import IBlobBackend

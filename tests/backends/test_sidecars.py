@@ -1,7 +1,5 @@
 """The format of sidecars, and their life cycle on disk and in a bucket."""
 
-from __future__ import annotations
-
 import hashlib
 import importlib.util
 import sys

@@ -1,7 +1,5 @@
 """A server on a real socket that plays the daemon towards a command: what it was asked, and what it answers."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The count of the old versions that an import of a bucket leaves behind."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

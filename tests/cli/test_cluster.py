@@ -1,7 +1,5 @@
 """``callfs cluster join|remove|transfer-leader|status``, over real sockets."""
 
-from __future__ import annotations
-
 import json
 import signal
 import socket

@@ -1,7 +1,5 @@
 """``callfs cluster recover``: on the folders of a node that is stopped."""
 
-from __future__ import annotations
-
 import secrets
 import subprocess
 from pathlib import Path

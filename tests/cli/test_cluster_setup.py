@@ -1,7 +1,5 @@
 """``callfs cluster init``, ``join`` with a token, ``token`` and ``renew``, with real daemons on loopback."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

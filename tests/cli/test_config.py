@@ -1,7 +1,5 @@
 """``callfs config``, and what all commands share."""
 
-from __future__ import annotations
-
 import os
 import stat
 import subprocess

@@ -1,7 +1,5 @@
 """What a command asks of the daemon, over real sockets."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from dataclasses import replace

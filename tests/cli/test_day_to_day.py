@@ -1,7 +1,5 @@
 """What an operator types on an ordinary day: users, where bytes are, what is wrong, completion."""
 
-from __future__ import annotations
-
 import json
 import re
 import socket
@@ -257,5 +255,5 @@ def test_no_room_for_the_configuration(tmp_path: Path) -> None:
 def _serves(client: Client) -> bool:
     try:
         return client.get("/").status == 200
-    except (OSError, EOFError):
+    except OSError, EOFError:
         return False

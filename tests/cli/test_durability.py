@@ -1,7 +1,5 @@
 """Files that commands write for good: what a power failure right after the command would leave of them."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from unittest.mock import Mock

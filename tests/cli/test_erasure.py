@@ -1,7 +1,5 @@
 """``callfs erasure``: over real HTTP, with three nodes in one process behind it."""
 
-from __future__ import annotations
-
 import json
 
 from callfs.cli import erasure

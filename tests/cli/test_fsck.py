@@ -1,7 +1,5 @@
 """``callfs fsck`` where a folder isn't what it seems: real folders, a real daemon before and after."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

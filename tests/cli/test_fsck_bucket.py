@@ -1,7 +1,5 @@
 """``callfs fsck`` where a bucket is configured: a real S3 server, a real daemon."""
 
-from __future__ import annotations
-
 import json
 import secrets
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """``callfs healthcheck``."""
 
-from __future__ import annotations
-
 import os
 import re
 import threading

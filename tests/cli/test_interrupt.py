@@ -1,7 +1,5 @@
 """SIGINT and SIGTERM end a command whatever it is doing, and nothing stays locked or half written."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """``callfs metadata export|import``: real processes, real stores of every kind, real daemons before and after."""
 
-from __future__ import annotations
-
 import io
 import re
 import subprocess

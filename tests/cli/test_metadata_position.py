@@ -1,7 +1,5 @@
 """``callfs metadata export`` on a node that keeps its metadata with others."""
 
-from __future__ import annotations
-
 import shutil
 import sqlite3
 import subprocess

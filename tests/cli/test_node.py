@@ -1,7 +1,5 @@
 """``callfs node`` and ``callfs replication``: over real HTTP, with several nodes in one process behind it."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Tables and sizes as commands print them."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """What ``callfs server`` does before a node starts."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The parts of ``callfs setup`` that need no service. ``tests/manual/test_setup.py`` runs the command."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 

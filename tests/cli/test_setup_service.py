@@ -1,7 +1,5 @@
 """The parts of the service's installation that need no machine."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

@@ -1,7 +1,5 @@
 """``callfs tls``."""
 
-from __future__ import annotations
-
 import os
 import stat
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``callfs version``, and the stamp that ``debian/copy-source`` gives to every build."""
 
-from __future__ import annotations
-
 import json
 import os
 import platform

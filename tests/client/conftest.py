@@ -1,7 +1,5 @@
 """Clients of a real daemon."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """What a program does with a client, on a real daemon."""
 
-from __future__ import annotations
-
 import io
 import os
 import random

@@ -1,7 +1,5 @@
 """The client against the OpenAPI description: it sends valid requests, and reads every response that is allowed."""
 
-from __future__ import annotations
-
 import json
 import re
 from datetime import UTC, datetime

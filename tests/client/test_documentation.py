@@ -1,7 +1,5 @@
 """The client keeps the promises of its guide, whose examples run in ``tests/manual``."""
 
-from __future__ import annotations
-
 import ast
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """What a client does when the server, or the way to it, is away for a moment."""
 
-from __future__ import annotations
-
 import random
 import threading
 from collections.abc import Iterator

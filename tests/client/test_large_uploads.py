@@ -1,7 +1,5 @@
 """Large local files are gone on with where their upload broke off."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 from pathlib import Path

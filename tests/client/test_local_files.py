@@ -1,7 +1,5 @@
 """Private transfers, local files that change, and unexpected entries at a download's target."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import replace
 from datetime import datetime

@@ -1,7 +1,5 @@
 """The client's HTTP/1.1 messages."""
 
-from __future__ import annotations
-
 import io
 
 import pytest

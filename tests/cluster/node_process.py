@@ -1,7 +1,5 @@
 """A process with one node of a cluster, that appends without end and says what was acknowledged."""
 
-from __future__ import annotations
-
 import random
 import secrets
 import sys

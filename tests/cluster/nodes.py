@@ -1,7 +1,5 @@
 """Clusters of nodes in one process, over real sockets or over a network in memory, with real logs on disk."""
 
-from __future__ import annotations
-
 import random
 import secrets
 import tempfile

@@ -1,7 +1,5 @@
 """Committed entries on their way into the state machine: in order, once, told of as early as can be, not before."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 from unittest import TestCase

@@ -1,7 +1,5 @@
 """How a cluster begins, whom it asks, and how a node of it ends."""
 
-from __future__ import annotations
-
 from callfs.cluster.bootstrap import BootstrapFailed, ClusterFormation
 from callfs.cluster.interfaces import ChangeRefused
 from callfs.cluster.settings import ClusterSettings

@@ -1,7 +1,5 @@
 """Nodes that come back at other addresses, one of them or all at once."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """The reserve on a raft node's disk: taken whole in the end, by one thread at a time, and no flood of errors."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

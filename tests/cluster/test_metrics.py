@@ -1,7 +1,5 @@
 """What is counted of the cluster, and under which names."""
 
-from __future__ import annotations
-
 import msgspec
 from prometheus_client.parser import text_string_to_metric_families
 

@@ -1,7 +1,5 @@
 """Nodes of a cluster together, over real sockets and over a network in memory."""
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import random

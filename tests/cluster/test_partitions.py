@@ -1,7 +1,5 @@
 """Clusters whose nodes can't always reach each other."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Whom a node keeps connections to."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from itertools import pairwise
 

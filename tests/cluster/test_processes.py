@@ -1,7 +1,5 @@
 """Nodes in processes of their own, killed without warning."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """Commands that wait on the node where they were asked for: what their callers are told, and when."""
 
-from __future__ import annotations
-
 import secrets
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """The reads of jobs that poll need no round trip, as long as the node is known to be up to date."""
 
-from __future__ import annotations
-
 from callfs.cluster import member
 from callfs.errors import MetadataUnavailable
 from tests.cluster.nodes import until

@@ -1,7 +1,5 @@
 """What becomes of requests that are to go into the leader's log."""
 
-from __future__ import annotations
-
 import msgspec
 
 from callfs.cluster.command_envelope import Request, encode_request

@@ -1,7 +1,5 @@
 """The ticker skips wake-ups, but no ticks."""
 
-from __future__ import annotations
-
 from twisted.internet.task import Clock
 
 from callfs.cluster.ticker import Ticker

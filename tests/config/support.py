@@ -1,7 +1,5 @@
 """Configurations for tests."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The settings of automatic HTTPS."""
 
-from __future__ import annotations
-
 import pytest
 
 from callfs.config.reload import apply_reload, reloadable_changes

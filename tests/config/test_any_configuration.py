@@ -1,7 +1,5 @@
 """Any configuration is loaded, or refused with its problems; nothing else happens to an operator."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from pathlib import Path

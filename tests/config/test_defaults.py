@@ -1,7 +1,5 @@
 """The defaults that operators rely on: a node whose configuration doesn't name them changes when one does."""
 
-from __future__ import annotations
-
 import yaml
 
 from callfs.config.display import render_config

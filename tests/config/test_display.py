@@ -1,7 +1,5 @@
 """What ``config show`` prints, and the sample configuration."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Changing one value in a configuration file."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Where values come from, and which of them wins."""
 
-from __future__ import annotations
-
 import ipaddress
 import json
 import os

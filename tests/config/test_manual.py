@@ -1,7 +1,5 @@
 """The configurations in the manual are valid."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """What has to hold between keys."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

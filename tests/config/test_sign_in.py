@@ -1,7 +1,5 @@
 """The settings for OpenID Connect and for the lifetime of links."""
 
-from __future__ import annotations
-
 import pytest
 
 from callfs.config.display import render_config

@@ -1,7 +1,5 @@
 """Durations, sizes, addresses, and everything else a key may be given."""
 
-from __future__ import annotations
-
 import json
 from operator import attrgetter
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What can go wrong in a file, each with its place."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """What every blob backend promises."""
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import random

@@ -182,7 +182,7 @@ class Run:
         inodes, before = self.inodes, self.files()
         try:
             result = await self.store.apply(command)
-        except (BadRequest, Conflict, FileNotFound, PermissionDenied):
+        except BadRequest, Conflict, FileNotFound, PermissionDenied:
             assert await all_inodes(self.store) == inodes
             return
         self.log.append(repr(command))

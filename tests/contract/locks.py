@@ -1,7 +1,5 @@
 """What every lock service promises."""
 
-from __future__ import annotations
-
 import itertools
 from typing import Any, ClassVar
 

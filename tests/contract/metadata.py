@@ -8,8 +8,6 @@ A provider's own test module binds it::
 where ``MyBinding`` has ``open_store`` and ``open_other`` of :class:`tests.contract.metadata_base.StoreTests`.
 """
 
-from __future__ import annotations
-
 from tests.contract.metadata_accounts import AccountContract
 from tests.contract.metadata_child_quotas import ChildQuotaContract
 from tests.contract.metadata_copies import RelocationContract, ReplicationContract

@@ -1,7 +1,5 @@
 """The contract of metadata stores for users, groups, keys and sessions."""
 
-from __future__ import annotations
-
 import secrets
 import time
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """What all parts of the contract suite for metadata stores stand on."""
 
-from __future__ import annotations
-
 from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred, gatherResults

@@ -1,7 +1,5 @@
 """The contract of metadata stores that keep the bytes of small files, beside :mod:`tests.contract.metadata`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from callfs.errors import Conflict, ContentMoved, FileAlreadyExists

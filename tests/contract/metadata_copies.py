@@ -1,7 +1,5 @@
 """The contract of metadata stores: copies of content, where they are, and the queue of those to be made."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

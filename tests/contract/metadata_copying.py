@@ -1,7 +1,5 @@
 """The contract of metadata stores: what copies need, notes on those under way and new files with a mode."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from callfs.errors import ResourceLocked

@@ -1,7 +1,5 @@
 """The contract of metadata stores: trees that moves have made deeper than any path that a request can name."""
 
-from __future__ import annotations
-
 from callfs import paths
 from callfs.errors import LinkNotFound
 from callfs.metadata.commands import BeginImport, FinishImport, ImportRecords

@@ -1,7 +1,5 @@
 """The contract of metadata stores: creating, replacing and removing single files and directories."""
 
-from __future__ import annotations
-
 from callfs.errors import (
     BadRequest,
     Conflict,

@@ -1,7 +1,5 @@
 """The contract of metadata stores: links with terms, whose uses are claimed and counted."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from callfs.errors import LinkExpired, LinkNotFound, LinkUsed, NotADirectory, ResourceLocked

@@ -1,7 +1,5 @@
 """The contract of metadata stores: the locks of WebDAV's clients."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from callfs.errors import (

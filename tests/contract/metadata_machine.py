@@ -2,8 +2,6 @@
 The same random commands for a store and for a plain dict: same results, same refusals, same state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, TypeVar
 

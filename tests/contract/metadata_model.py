@@ -1,7 +1,5 @@
 """What the metadata commands mean, on plain dicts, written to be read rather than to be fast."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """The contract of metadata stores: ``mode`` takes rights away."""
 
-from __future__ import annotations
-
 from callfs.errors import FileNotFound, PermissionDenied
 from callfs.metadata.commands import AttributeChanges
 from callfs.metadata.sqlite.queries import MAX_JOINED_SEGMENTS

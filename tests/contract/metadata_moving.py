@@ -1,7 +1,5 @@
 """The contract of metadata stores: what goes out in an export, and how an import makes it the same elsewhere."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The contract of metadata stores: what is on a node, and a node that was taken away."""
 
-from __future__ import annotations
-
 import msgspec
 
 from callfs.errors import Conflict

@@ -1,7 +1,5 @@
 """The contract of metadata stores: links, garbage, the sweep's condemnations, and nodes."""
 
-from __future__ import annotations
-
 from callfs.errors import Conflict, FileNotFound, LinkExpired, LinkNotFound, LinkUsed, NotAFile
 from callfs.metadata.commands import Condemn, DropGarbage, ForgetCondemned, PurgeLinks, RegisterInstance
 from callfs.model import Instance, LocalPlacement, S3Placement

@@ -1,7 +1,5 @@
 """The contract of metadata stores: many at once."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import Deferred, DeferredList, gatherResults
 
 from callfs.errors import CallFSError, Conflict, DirectoryNotEmpty, FileAlreadyExists, FileNotFound, LinkUsed

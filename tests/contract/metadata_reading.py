@@ -1,7 +1,5 @@
 """The contract of metadata stores: reading, listing in pages, and names of every kind."""
 
-from __future__ import annotations
-
 from callfs import paths
 from tests.contract.metadata_base import StoreTests
 from tests.support.commands import TO_S3

@@ -1,7 +1,5 @@
 """The contract of metadata stores for format 3: records, the change feed, and the rules that came with them."""
 
-from __future__ import annotations
-
 import random
 
 from twisted.internet.defer import DeferredList

@@ -1,7 +1,5 @@
 """The contract of metadata stores: a store that may rewind delays replaced local blobs, but not deleted ones."""
 
-from __future__ import annotations
-
 from callfs.metadata.commands import Purge, PurgeReason
 from callfs.metadata.decisions.tree.purge import MAX_DEPTH
 from callfs.metadata.decisions.tree.replaced import REPLACED_TREES

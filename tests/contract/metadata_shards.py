@@ -1,7 +1,5 @@
 """The contract of metadata stores that keep files in shards, beside :mod:`tests.contract.metadata`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

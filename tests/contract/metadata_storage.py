@@ -1,7 +1,5 @@
 """The contract of metadata stores for policies, goals, the topology and the layout index."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from callfs.errors import BadRequest, Conflict, ContentMoved, NotADirectory, PermissionDenied

@@ -1,7 +1,5 @@
 """The contract of metadata stores: moves, attributes, and removal of trees."""
 
-from __future__ import annotations
-
 from callfs import paths
 from callfs.errors import (
     BadRequest,

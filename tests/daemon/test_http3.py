@@ -1,7 +1,5 @@
 """Where HTTP/3 is said to be."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

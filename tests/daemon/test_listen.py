@@ -1,7 +1,5 @@
 """Where a node can't listen, the reason comes with what to do about it."""
 
-from __future__ import annotations
-
 import errno
 import os
 from typing import Any, NoReturn

@@ -1,7 +1,5 @@
 """What a process finds on its machine when it starts."""
 
-from __future__ import annotations
-
 import os
 import socket
 import time

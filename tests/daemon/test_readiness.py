@@ -1,7 +1,5 @@
 """What the readiness of a node costs, however many ask for it."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any, cast
 

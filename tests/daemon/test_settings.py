@@ -1,7 +1,5 @@
 """Settings reach the file system layer."""
 
-from __future__ import annotations
-
 import pytest
 
 from callfs.config.display import render_config

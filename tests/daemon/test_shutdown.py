@@ -1,7 +1,5 @@
 """The end of a node, whatever hangs."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any, cast
 from unittest import mock

@@ -1,7 +1,5 @@
 """What a node notices of others when it starts."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Stored users, groups and keys, as two processes that share a store see them."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

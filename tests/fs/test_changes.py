@@ -1,7 +1,5 @@
 """Waiting for the change feed, its bounds and its trimming, on a fake clock."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import CancelledError, Deferred, succeed
 

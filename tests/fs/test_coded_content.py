@@ -1,7 +1,5 @@
 """Files in shards, through the same doors as all others."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Where the copies of a file are, and shall be."""
 
-from __future__ import annotations
-
 import msgspec
 
 from callfs.model import BlobRef, ErasurePlacement, LocalPlacement, Placement, S3Placement, Shard

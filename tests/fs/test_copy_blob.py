@@ -1,7 +1,5 @@
 """Copies that a backend makes by itself."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import CancelledError
 from zope.interface import implementer
 

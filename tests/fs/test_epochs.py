@@ -1,7 +1,5 @@
 """Epochs, on a store whose file is copied and put back."""
 
-from __future__ import annotations
-
 import random
 import secrets
 import sqlite3

@@ -1,7 +1,5 @@
 """Everything at once: nodes that write, relocate, copy and drain the same files, while disks and nodes fail."""
 
-from __future__ import annotations
-
 import contextlib
 from random import Random
 

@@ -1,7 +1,5 @@
 """Open files: their content against a model, and their publication."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

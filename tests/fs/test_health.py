@@ -1,7 +1,5 @@
 """The verdict, and checks that fail or hang."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Single-use links."""
 
-from __future__ import annotations
-
 import base64
 
 import pytest

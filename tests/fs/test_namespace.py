@@ -1,7 +1,5 @@
 """Copying, making directories, moving, removing, listing."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 from unittest import mock

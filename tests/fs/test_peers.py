@@ -1,7 +1,5 @@
 """Files whose bytes other nodes hold: reading, replacing, removing and linking them through any node."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import CancelledError
 
 from callfs.backends.interfaces import BlobMissing

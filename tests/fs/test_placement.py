@@ -1,7 +1,5 @@
 """Which copy serves, where new bytes go."""
 
-from __future__ import annotations
-
 from callfs.model import ROOT_INODE, BlobRef, LocalPlacement, S3Placement
 from callfs.storage.placement.rules import (
     backend_of,

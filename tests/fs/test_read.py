@@ -1,7 +1,5 @@
 """Looking up and opening."""
 
-from __future__ import annotations
-
 import msgspec
 from twisted.internet.defer import CancelledError
 from zope.interface import alsoProvides

@@ -1,7 +1,5 @@
 """Small files, whose bytes are in the metadata store."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from typing import Any

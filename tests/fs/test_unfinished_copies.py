@@ -1,7 +1,5 @@
 """Folders in which copies come to be, and what becomes of them when their node dies."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import Deferred
 
 from callfs.errors import FileNotFound, MetadataUnavailable, ServiceUnavailable

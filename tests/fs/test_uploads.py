@@ -1,7 +1,5 @@
 """Uploads that come in several requests, where something goes wrong or there is next to nothing to do."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 from unittest import mock

@@ -1,7 +1,5 @@
 """Reads return intact content or fail, whichever copies are damaged and whether or not they have sidecars."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 from dataclasses import replace

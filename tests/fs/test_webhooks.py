@@ -1,7 +1,5 @@
 """Retries, leases and resets on a fake clock, and the address guard with a fake resolver and a fake network."""
 
-from __future__ import annotations
-
 import secrets
 from ipaddress import ip_address, ip_network
 

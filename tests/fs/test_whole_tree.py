@@ -1,7 +1,5 @@
 """Work that leaves nothing out, in a tree deeper than the way up from a file is looked for."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

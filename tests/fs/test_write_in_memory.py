@@ -1,7 +1,5 @@
 """Writing files whose bytes are in memory before anything is decided."""
 
-from __future__ import annotations
-
 import hashlib
 from typing import Any
 

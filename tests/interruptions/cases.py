@@ -1,7 +1,5 @@
 """Generates the cases. A client's name and a seed determine a case."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import random

@@ -1,7 +1,5 @@
 """The interface between the harness and a client program."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

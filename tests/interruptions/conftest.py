@@ -1,7 +1,5 @@
 """The daemon behind the proxy."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

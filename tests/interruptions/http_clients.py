@@ -1,7 +1,5 @@
 """Other projects' clients of REST, WebDAV, S3, tus and WebSocket. Only the delays differ from their defaults."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import shutil

@@ -1,7 +1,5 @@
 """The servers for the HTTP clients: a daemon's two ports, and nginx as the reference."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 
 from callfs.client import Client

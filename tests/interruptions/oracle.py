@@ -6,8 +6,6 @@ Runs a case and judges it. The rules are the same for every protocol:
 3. Afterward, an undisturbed upload to the same name succeeds.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import random

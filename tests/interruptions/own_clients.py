@@ -4,8 +4,6 @@ CallFS's own clients: the commands, the Python client and the fsspec adapter.
 Each resumes when it is run again. They also follow a stricter rule: a failed download leaves the local file alone.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import closing

@@ -5,8 +5,6 @@ It parses no protocol. It counts the bytes that travel in the direction of the f
 the connection that reaches a given offset. Other connections, and all later ones, are undisturbed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

@@ -1,7 +1,5 @@
 """The servers behind the proxy. Each has a port and a directory, and gives the oracle access to its files."""
 
-from __future__ import annotations
-
 import secrets
 from contextlib import closing
 

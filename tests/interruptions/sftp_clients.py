@@ -1,7 +1,5 @@
 """The SFTP clients. They run with their defaults, except for shorter delays between retries."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import subprocess

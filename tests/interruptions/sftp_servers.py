@@ -1,7 +1,5 @@
 """CallFS and OpenSSH as SFTP servers. Both add ``identity``, the user's private key file, and ``host_keys``."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 from callfs.client import Client

@@ -1,7 +1,5 @@
 """Interrupted transfers over the HTTP protocols."""
 
-from __future__ import annotations
-
 import functools
 import random
 from contextlib import closing, contextmanager

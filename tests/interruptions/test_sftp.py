@@ -1,7 +1,5 @@
 """Real SFTP clients whose connection is cut, or whose files are never closed."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from contextlib import ExitStack, suppress

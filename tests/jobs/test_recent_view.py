@@ -1,7 +1,5 @@
 """Jobs look for work in a view that may be old, but take the evidence for a deletion from the store itself."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from twisted.internet.defer import succeed

@@ -1,7 +1,5 @@
 """The evidence of a rewind, on both database servers."""
 
-from __future__ import annotations
-
 import hashlib
 import secrets
 from pathlib import Path

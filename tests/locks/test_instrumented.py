@@ -1,7 +1,5 @@
 """Locks that report what happens to them."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import CancelledError
 from twisted.internet.task import Clock
 from twisted.trial.unittest import TestCase

@@ -1,7 +1,5 @@
 """Locks within one process."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """No lock service escapes the contract."""
 
-from __future__ import annotations
-
 import callfs.locks
 import tests.locks
 from callfs.locks.interfaces import ILockService

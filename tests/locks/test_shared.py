@@ -1,7 +1,5 @@
 """The locks of the further processes of a node."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred, fail

@@ -1,7 +1,5 @@
 """Disposable machines for the manual's commands."""
 
-from __future__ import annotations
-
 import fcntl
 from contextlib import ExitStack, closing
 

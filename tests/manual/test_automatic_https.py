@@ -1,7 +1,5 @@
 """The guide to automatic HTTPS, on ports 80 and 443 and as the service user."""
 
-from __future__ import annotations
-
 from tests.support.manual import block, shown
 from tests.support.pebble import Pebble
 

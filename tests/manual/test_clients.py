@@ -1,7 +1,5 @@
 """The pages for users of a node."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

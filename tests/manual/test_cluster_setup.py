@@ -1,7 +1,5 @@
 """The manual's sections on ``callfs cluster init`` and ``join``."""
 
-from __future__ import annotations
-
 import json
 import re
 import textwrap

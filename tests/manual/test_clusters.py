@@ -1,7 +1,5 @@
 """The pages on several nodes."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The page on containers. ``make test-image`` repeats these tests on a replay of the Dockerfile's build."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """``callfs cluster init --convert`` on servers from ``callfs setup``."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -5,8 +5,6 @@ The guide of 0.5.0 had a script around ``rclone bisync`` instead. Devices still 
 it uses. ``tests/data/bisync-recipe.txt`` is that script as released.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

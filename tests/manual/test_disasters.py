@@ -1,7 +1,5 @@
 """One server's bad year, on the manual alone: a full backup disk, a rotten file, and the loss of the machine."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The home guide, with a real ACME CA and a second disk."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

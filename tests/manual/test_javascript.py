@@ -1,7 +1,5 @@
 """The JavaScript examples of the manual work in a browser."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.browser import chromium

@@ -1,7 +1,5 @@
 """The Helm chart and its guide, against a real API server and with real nodes. No kubelet runs the pods."""
 
-from __future__ import annotations
-
 import json
 import random
 import secrets

@@ -6,8 +6,6 @@ After each step, the scheduled backup runs. The status must then be calm, and a 
 get every file and version back from the off-site repository.
 """
 
-from __future__ import annotations
-
 import json
 import ssl
 

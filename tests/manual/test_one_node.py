@@ -1,7 +1,5 @@
 """The pages for the operator of one node."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """nginx, Caddy and Traefik in front of a node."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

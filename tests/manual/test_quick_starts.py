@@ -1,7 +1,5 @@
 """The quick starts for one node. ``test_home_server.py`` and ``test_cluster_setup.py`` run the others."""
 
-from __future__ import annotations
-
 import re
 import shutil
 

@@ -1,7 +1,5 @@
 """The pages on storage policies and on operating a cluster."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

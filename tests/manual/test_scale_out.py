@@ -1,7 +1,5 @@
 """The guide to stateless nodes. Each server has its own machine, and moto provides the bucket."""
 
-from __future__ import annotations
-
 import itertools
 import re
 from contextlib import closing, contextmanager

@@ -1,7 +1,5 @@
 """The guide for a second site, on two machines. The main one is attacked, and then lost."""
 
-from __future__ import annotations
-
 import ssl
 
 import pytest

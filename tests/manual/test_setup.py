@@ -1,7 +1,5 @@
 """``callfs setup`` on a test machine, when answers are wrong, files are unusual, or something fails."""
 
-from __future__ import annotations
-
 import json
 import re
 

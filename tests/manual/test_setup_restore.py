@@ -1,7 +1,5 @@
 """``callfs setup --restore`` from a backup disk, on a new system whose service has another user ID."""
 
-from __future__ import annotations
-
 import json
 
 import pyotp

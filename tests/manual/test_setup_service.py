@@ -1,7 +1,5 @@
 """``callfs setup`` installs and upgrades the service. ``make test-bundle`` repeats this under the real systemd."""
 
-from __future__ import annotations
-
 import runpy
 
 import pytest

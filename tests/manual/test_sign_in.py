@@ -1,7 +1,5 @@
 """The sections on passwords, invitations, sessions and single sign-on."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The pages on metadata stores and S3."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

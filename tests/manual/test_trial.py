@@ -1,7 +1,5 @@
 """``callfs setup --restore --trial`` on a machine whose service has another user ID, and its promotion."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.manual.test_setup import SELF_SIGNED, fail, on_first

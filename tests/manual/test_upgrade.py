@@ -4,8 +4,6 @@ The self-contained file is upgraded from the previous release, undoes a failed u
 ``make test-bundle`` repeats the failures under the real systemd, which also restarts the node.
 """
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

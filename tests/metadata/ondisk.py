@@ -1,7 +1,5 @@
 """What stores on the local disk need of a test: threads, and folders that go away with it."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from collections.abc import Callable

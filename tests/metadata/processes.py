@@ -1,7 +1,5 @@
 """Other processes that use a database: they hold its lock, or are the daemon that is killed."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Sequence

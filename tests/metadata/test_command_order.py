@@ -1,7 +1,5 @@
 """Which commands go at the same time."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Moving metadata: an import is checked against what came in before it counts."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

@@ -1,7 +1,5 @@
 """Metadata as lines: what is written is read, and what isn't whole is refused."""
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import io

@@ -1,7 +1,5 @@
 """Exports that meet changes and lost connections: one view, or none."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from twisted.internet import reactor

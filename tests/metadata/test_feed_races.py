@@ -32,7 +32,7 @@ async def write(store, seed):
     for _ in range(tiers.sized(60, 1000)):
         try:
             await store.apply(generator.choice(kinds)())
-        except (MetadataUnavailable, InternalError):
+        except MetadataUnavailable, InternalError:
             raise
         except CallFSError:
             continue

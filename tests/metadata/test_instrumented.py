@@ -1,7 +1,5 @@
 """The measuring store: the same store, with each operation counted and timed."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.task import Clock
 from twisted.trial.unittest import TestCase

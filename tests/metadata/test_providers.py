@@ -1,7 +1,5 @@
 """No metadata store escapes the contract suite."""
 
-from __future__ import annotations
-
 import pytest
 
 import callfs.metadata

@@ -4,8 +4,6 @@ Stores that older versions made are opened whole: tree, owners, links, queues, a
 Each folder below ``tests/data`` has the stores of one format; its ``make.py`` says how they were made.
 """
 
-from __future__ import annotations
-
 import signal
 import sqlite3
 import sys

@@ -1,7 +1,5 @@
 """An upgrade that takes long says now and then how far it is."""
 
-from __future__ import annotations
-
 from twisted.internet.task import Clock
 from twisted.logger import globalLogPublisher
 

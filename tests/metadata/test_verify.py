@@ -1,7 +1,5 @@
 """What ``verify`` finds of a replication queue, or a list of a node's blobs, that isn't what it should be."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """The rare events in which a background job could destroy data. Each step checks its own outcome."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from unittest.mock import patch
 

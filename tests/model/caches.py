@@ -1,7 +1,5 @@
 """The read caches of the nodes: the product's classes on real files, with threads that the scheduler runs."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from functools import partial

@@ -4,8 +4,6 @@ The requests of a history, and the ledger of acknowledged content.
 One request at a time changes the namespace, concurrently with the background jobs, drains, backups and readers.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Nodes that run the daemon's engine and background jobs, with all their I/O passing through the scheduler."""
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
 from random import Random

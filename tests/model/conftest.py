@@ -1,7 +1,5 @@
 """The daemons of the workday model."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from collections import Counter

@@ -1,7 +1,5 @@
 """Disks in memory, which a history can fill, damage and replace."""
 
-from __future__ import annotations
-
 import hashlib
 
 from twisted.internet.defer import succeed

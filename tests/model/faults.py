@@ -1,7 +1,5 @@
 """The faults of a history, and their repair by an administrator."""
 
-from __future__ import annotations
-
 from tests.model.oracle import holder_of, intact_data, pieces_of
 from tests.model.scheduler import State
 

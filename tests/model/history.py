@@ -1,7 +1,5 @@
 """A seeded history: episodes of requests and faults, each followed by a check that the cluster recovers."""
 
-from __future__ import annotations
-
 from tests.model.bad_year import BadYear
 from tests.model.clients import Clients
 from tests.model.cluster import REPAIR_DELAY_SECONDS, Cluster

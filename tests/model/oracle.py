@@ -4,8 +4,6 @@ The true tolerance of a file, found by removing every subset of zones and decodi
 This module must not import the product. It reads a file's record only to find and check its pieces.
 """
 
-from __future__ import annotations
-
 import hashlib
 import zlib
 from functools import lru_cache

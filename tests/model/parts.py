@@ -1,7 +1,5 @@
 """A multipart upload whose unsigned part is large enough to have a CRC digest."""
 
-from __future__ import annotations
-
 from callfs.fs.buckets.multipart import MultipartUploads
 from callfs.fs.write.spec import Coding
 from callfs.metadata.buckets.multipart import UploadState

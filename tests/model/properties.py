@@ -9,8 +9,6 @@ The properties of the model.
 6. No job makes things worse. See also :mod:`tests.model.bad_year`, and rotation in :mod:`tests.model.clients`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from functools import partial

@@ -9,8 +9,6 @@ The other properties check that reads return the right content, and that all dam
 4. Unreferenced blobs leave the caches, and with encryption so does all plaintext.
 """
 
-from __future__ import annotations
-
 import shutil
 from contextlib import closing
 

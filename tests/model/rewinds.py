@@ -1,7 +1,5 @@
 """A database that loses its latest commits."""
 
-from __future__ import annotations
-
 import secrets
 
 import pytest

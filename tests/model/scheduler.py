@@ -5,8 +5,6 @@ Only one call runs at a time, so a history does not depend on the speed of the s
 execution and delivery of the result. Any other work, or a fault, can come between them.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from enum import Enum, auto
 from operator import attrgetter

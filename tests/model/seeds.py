@@ -1,7 +1,5 @@
 """Selects the seeds of a model test."""
 
-from __future__ import annotations
-
 import os
 
 

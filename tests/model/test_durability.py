@@ -4,8 +4,6 @@ Seeded histories on every metadata store.
 ``CALLFS_MODEL_SEEDS=FIRST:COUNT`` selects other seeds. A failure prints the history that led to it.
 """
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet import reactor
 from twisted.trial.unittest import TestCase

@@ -1,7 +1,5 @@
 """The oracles must not share a mistake with the code that they check."""
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 

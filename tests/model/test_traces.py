@@ -1,7 +1,5 @@
 """Every trace of a real program, replayed as recorded. The workday model replays them with variations."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from random import Random
 

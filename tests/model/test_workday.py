@@ -5,8 +5,6 @@ start with explicit sharing.
 ``CALLFS_MODEL_SEEDS=FIRST:COUNT`` selects other seeds. A failure prints the steps that led to it.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from random import Random
 

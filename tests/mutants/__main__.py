@@ -1,7 +1,5 @@
 """Removes each permission check, checksum check and fsync in turn, and fails unless a test detects it."""
 
-from __future__ import annotations
-
 import argparse
 import ast
 import json

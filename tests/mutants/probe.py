@@ -21,7 +21,7 @@ CAPACITY = 8192
 def _map():
     try:
         descriptor = os.open(os.environ[VARIABLE], os.O_RDWR)
-    except (KeyError, OSError):  # a process with another environment or user runs the original code
+    except KeyError, OSError:  # a process with another environment or user runs the original code
         return bytearray(2 * CAPACITY)
     # The mmap module would keep a descriptor open, and some tests count descriptors.
     call = ctypes.CDLL(None).mmap

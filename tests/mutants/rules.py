@@ -4,8 +4,6 @@ Finds the permission checks, checksum checks and sync calls in syntax trees.
 The rules depend on names, not on locations. Extend the patterns when a new kind of check appears.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Finds a test that detects each mutant: first among the hints, then in related test files, then in all others."""
 
-from __future__ import annotations
-
 import math
 import re
 import time

@@ -1,7 +1,5 @@
 """Applies the entries of ``mutants.toml``, and compiles mutants into a copy of the source."""
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 

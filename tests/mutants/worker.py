@@ -5,8 +5,6 @@ The tests run in a forked child, which keeps package fixtures such as the shared
 that hangs, crashes or is left in a bad state is replaced by another fork.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess
@@ -105,7 +103,7 @@ class Worker:
     def _receive(self):
         try:
             return self._pipe.recv()
-        except (EOFError, ConnectionError):
+        except EOFError, ConnectionError:
             raise WorkerFailed(self._log.read_text()[-5000:]) from None
 
 

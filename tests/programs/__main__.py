@@ -1,7 +1,5 @@
 """Records the traces again: ``python -m tests.programs [PROGRAM...]``. It needs root privileges."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

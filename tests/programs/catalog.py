@@ -1,7 +1,5 @@
 """The programs. Each one puts new content at ``papers/doc.txt`` on the server."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum, auto
 

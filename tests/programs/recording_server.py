@@ -4,8 +4,6 @@ A daemon that records requests: ``python -m tests.programs.recording_server -c C
 It appends WebDAV and SFTP requests to ``requests.jsonl``, in the terms of :mod:`tests.programs.trace`.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -1,7 +1,5 @@
 """Real programs on real mounts, under explicit sharing."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

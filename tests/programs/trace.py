@@ -12,8 +12,6 @@ document's directory. ``data`` and ``size`` name a content: the document's ``old
 looking at a directory after ``mkdir``.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 

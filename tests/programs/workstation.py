@@ -1,7 +1,5 @@
 """Alice's computer, on which real programs change a document in a share. The mounts need root privileges."""
 
-from __future__ import annotations
-
 import json
 import os
 import secrets

@@ -1,7 +1,5 @@
 """Cores with a disk and a state machine in memory, and a network between them that a test steers by hand."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 from random import Random

@@ -1,7 +1,5 @@
 """A seeded storm over a few cores: what can happen happens at random, and the safety rules are checked."""
 
-from __future__ import annotations
-
 from random import Random
 
 import msgspec

@@ -1,7 +1,5 @@
 """CheckQuorum (thesis 6.2, 4.2.3): who no majority answers doesn't lead, and a leader that is heard stays."""
 
-from __future__ import annotations
-
 from callfs.raft.messages import HeartbeatResponse, VoteRequest
 from callfs.raft.types import Refusal, Role, bootstrap_write
 from tests.raft.cores import SETTINGS, THREE, Network, Node, candidate_wins, membership

@@ -1,7 +1,5 @@
 """What is committed (thesis 3.6.2, 10.2.1)."""
 
-from __future__ import annotations
-
 from callfs.raft.core import Core
 from callfs.raft.messages import Append, AppendResponse
 from callfs.raft.replication import Replication

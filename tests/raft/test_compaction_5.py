@@ -1,7 +1,5 @@
 """Cutting the log, and sending the state instead (thesis 5)."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

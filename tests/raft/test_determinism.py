@@ -1,7 +1,5 @@
 """Same inputs, same seed: same outputs, byte for byte; and no input breaks anything."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from hypothesis import given, settings

@@ -1,7 +1,5 @@
 """A voter that comes back with another disk has forgotten its votes: it neither votes nor counts."""
 
-from __future__ import annotations
-
 import copy
 
 from callfs.raft.membership import AddLearner, Member, RemoveMember, UpdateMember

@@ -1,7 +1,5 @@
 """A follower whose disk was set back, when what it had acknowledged was cut from the leader's log meanwhile."""
 
-from __future__ import annotations
-
 import copy
 
 from callfs.raft.messages import AppendRejection, AppendResponse, HeartbeatResponse

@@ -1,7 +1,5 @@
 """The tables: every message has a meaning for every role, in every relation of terms."""
 
-from __future__ import annotations
-
 from typing import get_args
 
 import pytest

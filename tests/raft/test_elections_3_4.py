@@ -1,7 +1,5 @@
 """Leader election (thesis 3.4, 3.6.1)."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """An idle cluster sends fewer heartbeats, and tells its driver which ticks can wait."""
 
-from __future__ import annotations
-
 import pytest
 
 from callfs.cluster.settings import ClusterSettings

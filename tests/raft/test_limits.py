@@ -1,7 +1,5 @@
 """What is bounded, and what a full disk means."""
 
-from __future__ import annotations
-
 import msgspec
 
 from callfs.raft.messages import Append, AppendResponse, HeartbeatResponse, TimeoutNow, VoteRequest, VoteResponse

@@ -1,7 +1,5 @@
 """Membership changes of one server at a time (thesis 4.1, corrected in 2015), learners and removal (4.2)."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from hypothesis import given

@@ -1,7 +1,5 @@
 """The form of messages on the wire."""
 
-from __future__ import annotations
-
 from typing import get_args
 
 import msgspec

@@ -1,7 +1,5 @@
 """PreVote (thesis 9.6): a node that can't win disturbs nobody."""
 
-from __future__ import annotations
-
 from callfs.raft.core import Core
 from callfs.raft.election import Election
 from callfs.raft.messages import Heartbeat, VoteRequest, VoteResponse

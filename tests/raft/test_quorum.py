@@ -1,7 +1,5 @@
 """Majorities (thesis 3.4, 3.5)."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The messages that a read costs, and when a follower's request replaces a heartbeat round."""
 
-from __future__ import annotations
-
 import pytest
 
 from callfs.raft.membership import Disown, RemoveMember, UpdateMember

@@ -1,7 +1,5 @@
 """Linearizable reads without the log (ReadIndex, thesis 6.4)."""
 
-from __future__ import annotations
-
 from callfs.raft.core import Core
 from callfs.raft.membership import RemoveMember
 from callfs.raft.messages import AppendResponse, Heartbeat, HeartbeatResponse, ReadIndexRequest, ReadIndexResponse

@@ -1,7 +1,5 @@
 """Log replication (thesis 3.5, 3.3, 10.2)."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from hypothesis import given, settings

@@ -1,7 +1,5 @@
 """What a node starts from, and what it says at first."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Leadership transfer (thesis 3.10)."""
 
-from __future__ import annotations
-
 from callfs.raft.messages import AppendResponse, HeartbeatResponse, TimeoutNow, VoteRequest
 from callfs.raft.types import Position, Refusal, Role, bootstrap_write
 from tests.raft.cores import SETTINGS, Network, Node, candidate_wins, membership

@@ -1,7 +1,5 @@
 """The ways to a Redis server: users with a name, TLS, and what is said of an outage."""
 
-from __future__ import annotations
-
 import secrets
 import tempfile
 from pathlib import Path

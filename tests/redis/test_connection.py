@@ -1,7 +1,5 @@
 """When what is asked of a Redis server leaves."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Signals, and results that come after their caller was cancelled."""
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 
 from twisted.internet.defer import CancelledError, Deferred

@@ -1,7 +1,5 @@
 """Disks that are full, read-only or broken, and the reserve that is kept for then, on real small file systems."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Folders, and small files that are replaced whole."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

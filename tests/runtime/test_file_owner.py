@@ -1,7 +1,5 @@
 """Root among the files of another user."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Proxies built from zope interfaces."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

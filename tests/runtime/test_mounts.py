@@ -1,7 +1,5 @@
 """Disks that should be mounted and aren't."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

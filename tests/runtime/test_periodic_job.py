@@ -1,7 +1,5 @@
 """Background jobs: each runs at its interval, says when it last finished, and is missed when it doesn't."""
 
-from __future__ import annotations
-
 import time
 
 from twisted.internet import task

@@ -1,7 +1,5 @@
 """What keeps SQLite from writing, told from a broken disk."""
 
-from __future__ import annotations
-
 import sqlite3
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Thread pools and dedicated threads when the system refuses to start another thread."""
 
-from __future__ import annotations
-
 import threading
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """Jobs in threads."""
 
-from __future__ import annotations
-
 import gc
 import threading
 import weakref

@@ -1,7 +1,5 @@
 """The TLS client, on real sockets against Twisted's TLS layer, which older nodes use for Raft."""
 
-from __future__ import annotations
-
 import os
 import socket
 from io import BytesIO

@@ -1,7 +1,5 @@
 """Work on a thread of its own: in order, with its result, which is brought at once or fetched."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

@@ -5,8 +5,6 @@ Simulations from the command line.
 ``--mutants`` looks for seeds that catch each mutant.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Many seeds on all processors."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections import Counter

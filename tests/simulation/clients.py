@@ -1,7 +1,5 @@
 """Clients that work with files through any node, ask again after a lost answer, and write down what they saw."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """A simulated cluster: its nodes, the operator who changes its membership, what clients and faults see of it."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 

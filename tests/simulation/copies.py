@@ -1,7 +1,5 @@
 """Copies of the state on their way between two nodes: made, sent, lost, installed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """A disk: what was written is there after a crash only once it is durable, and it may stall, fill up or fail."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

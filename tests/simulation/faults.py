@@ -1,7 +1,5 @@
 """What goes wrong, and when: faults chosen by weight at random instants, each with its own end."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Mapping, Sequence
 from typing import Protocol

@@ -1,7 +1,5 @@
 """What the clients of a simulated cluster ask for, what it means, and when they got which answer."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum

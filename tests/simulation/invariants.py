@@ -5,8 +5,6 @@ The properties of figure 3.2 of the Raft thesis, each checked only where somethi
 mistake show before it does damage: a node votes once a term, what a leader commits is durable on a majority.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable
 
 from callfs.raft.membership import decode_membership

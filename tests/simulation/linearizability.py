@@ -13,8 +13,6 @@ observations keep it short:
   path, or all the paths that moves connect.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The replicated state of the simulation: files, and for each client the answers that may still be asked for."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 import msgspec

@@ -5,8 +5,6 @@ A simulation that finds nothing is worth something only if it would have found s
 rule through a documented seam of the core, and nothing else.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """A network that delays, drops, duplicates and reorders messages, and that can be cut, also in one direction."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """A node of a simulated cluster: a core with its disk, its state machine, its clock and its callers."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

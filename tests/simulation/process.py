@@ -1,7 +1,5 @@
 """A process that can be stopped, paused and started again: what was planned in one life is not done in the next."""
 
-from __future__ import annotations
-
 import random
 from abc import ABC, abstractmethod
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """What a simulation is made of: how many nodes, how busy the clients, which faults and how often."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Virtual time: what shall happen, in order of its instant, and for one instant in the order it was planned."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from heapq import heappop, heappush
 from typing import Any

@@ -1,7 +1,5 @@
 """The log as a node has handed it out, kept beside it so that the invariants need not ask it."""
 
-from __future__ import annotations
-
 from callfs.raft.messages import Entry
 from callfs.raft.types import SnapshotMeta, Write
 from tests.simulation.invariants import Invariants

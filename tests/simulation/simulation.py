@@ -1,7 +1,5 @@
 """One simulation from its seed: a cluster under faults, clients, the end when all is well again, a judgement."""
 
-from __future__ import annotations
-
 import random
 import traceback
 from collections.abc import Callable

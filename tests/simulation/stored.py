@@ -1,7 +1,5 @@
 """What is durable on a node."""
 
-from __future__ import annotations
-
 import msgspec
 
 from callfs.raft.membership import NO_MEMBERSHIP, Membership

@@ -1,7 +1,5 @@
 """Many seeds at once: counted, reported, and a failure is a failure of the command."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """The checker of histories: what could have happened passes, what could not is found."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

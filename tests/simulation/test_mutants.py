@@ -1,7 +1,5 @@
 """A core with one rule broken is noticed, so the simulation would notice such a mistake in the core itself."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """Raft keeps its promises in simulations, each decided by its seed; ``make simulate`` runs more."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The parts that the simulated nodes live among keep their promises, else a green seed would prove nothing."""
 
-from __future__ import annotations
-
 import random
 from functools import partial
 from typing import Any

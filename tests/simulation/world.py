@@ -1,7 +1,5 @@
 """What the nodes of a simulation share, and what they say to each other besides raft's own messages."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """What goes on in threads beside a test's own steps."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterable
 

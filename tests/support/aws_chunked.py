@@ -1,7 +1,5 @@
 """An encoder of ``aws-chunked`` bodies, written from Amazon's description. It shares no code with the server."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from collections.abc import Iterable, Mapping

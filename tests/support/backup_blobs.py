@@ -1,7 +1,5 @@
 """Lists the blobs that a cluster backup records."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A user who acts through both HTTP and SFTP."""
 
-from __future__ import annotations
-
 import errno
 import io
 import json

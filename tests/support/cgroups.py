@@ -1,7 +1,5 @@
 """A real memory limit: a new cgroup below this process's own. Supports cgroup v1 and v2."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

@@ -1,7 +1,5 @@
 """A channel between two processes of a node, both of whose ends are in this one."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A fake clock for tests in which some work runs in real threads."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 

@@ -2,8 +2,6 @@
 Several daemons upon one metadata server, a real PostgreSQL or Redis; and clients whose requests go to any of them.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor

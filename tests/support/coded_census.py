@@ -1,7 +1,5 @@
 """Files in shards on a cluster: what was acknowledged, and what the disks have to hold for it."""
 
-from __future__ import annotations
-
 import hashlib
 from collections import Counter
 from pathlib import Path

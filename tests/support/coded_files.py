@@ -1,7 +1,5 @@
 """Makes files in shards without the code that writes them, and puts their content together again."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import zlib

@@ -1,7 +1,5 @@
 """Makes metadata commands with fresh ids and instants of their own, the same ones in every run."""
 
-from __future__ import annotations
-
 import hashlib
 import random
 from typing import Any

@@ -5,8 +5,6 @@ A container has its own mounts, processes, host name and network address. Its fi
 the directory in ``CALLFS_TEST_IMAGE`` (see ``dockerfile.py``), or else of this machine. Requires root.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import secrets
@@ -152,7 +150,7 @@ class Container:
     def _is_booted(self):
         try:
             return Path(f"/proc/{self._init()}/comm").read_text().strip() == IMAGE.entrypoint[0]
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return False
 
     def _init(self):

@@ -10,8 +10,6 @@ Each proxy has its own thread, so it works with blocking code and with a reactor
         assert len(round_trips) == 4, round_trips
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import threading

@@ -3,8 +3,6 @@ A real ``callfs server`` process in a temporary folder: started, spoken to, kill
 folders; never left behind.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os
@@ -207,7 +205,7 @@ class Daemon:
         client = self.client(None, timeout_seconds=5.0)
         try:
             return client.request("GET", target)
-        except (OSError, EOFError):
+        except OSError, EOFError:
             return None
         finally:
             client.close()

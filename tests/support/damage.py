@@ -1,7 +1,5 @@
 """Damage to stored blobs."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 

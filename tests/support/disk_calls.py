@@ -1,7 +1,5 @@
 """Records the calls that make files and names durable, in order: a killed process shows no missing fsync."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

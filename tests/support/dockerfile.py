@@ -5,8 +5,6 @@ Read the Dockerfile, and replay its build without a container engine.
 debootstrap replaces the base image. This needs root privileges, and access to Debian's and Python's packages.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

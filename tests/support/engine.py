@@ -1,7 +1,5 @@
 """A file system in one test: the real store, a backend and locks that can be made to wait or to fail."""
 
-from __future__ import annotations
-
 import os
 import secrets
 from collections import Counter, defaultdict
@@ -689,7 +687,7 @@ def _remove_tree(folder: Path) -> None:
     folder.rmdir()
 
 
-async def chunks(*pieces: bytes | Exception) -> AsyncGenerator[bytes, None]:
+async def chunks(*pieces: bytes | Exception) -> AsyncGenerator[bytes]:
     """A body that comes in pieces; an exception is raised at its place."""
     for piece in pieces:
         if isinstance(piece, Exception):

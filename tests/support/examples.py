@@ -1,7 +1,5 @@
 """How many examples property tests make: few and the same ones in ``make test``, many new ones in ``make fuzz``."""
 
-from __future__ import annotations
-
 import os
 
 from hypothesis import settings

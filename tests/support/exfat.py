@@ -1,7 +1,5 @@
 """A real file system that ignores case and has no modes: exFAT through FUSE, in a private mount namespace."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

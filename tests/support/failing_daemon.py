@@ -6,8 +6,6 @@ over all threads) the process ends by SIGKILL, as when it is killed from outside
 as N, it ends at the first SQLite commit of a file, whatever the start and the background jobs have committed.
 """
 
-from __future__ import annotations
-
 import inspect
 import os
 import signal

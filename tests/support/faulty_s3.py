@@ -2,8 +2,6 @@
 An S3 server that misbehaves as a test wants: a proxy on a real socket in front of a server that works.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Reads the change feed over HTTP, and receives webhooks on a loopback port."""
 
-from __future__ import annotations
-
 import json
 import sys
 import threading

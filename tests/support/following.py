@@ -1,7 +1,5 @@
 """A ``callfs sync --watch`` that a test runs step by step, and snapshots of the trees that it compares."""
 
-from __future__ import annotations
-
 import os
 from contextlib import ExitStack, suppress
 from pathlib import Path

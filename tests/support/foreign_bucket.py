@@ -1,7 +1,5 @@
 """A read-only S3 server on loopback, with the habits of providers that moto does not imitate."""
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import threading

@@ -8,8 +8,6 @@ itself. What differs: processes forked from the same server hash their strings a
 would have imported later, or never.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import ctypes

@@ -12,8 +12,6 @@ its exit status. It stays a zombie until that end of the socket is closed: as lo
 signal, no other process may get its id. When ``SOCKET`` is closed all end.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import ctypes

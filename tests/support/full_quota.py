@@ -4,8 +4,6 @@ A quota that is used up, without a file system that has quotas: writes below a f
 SQLite lets its system calls be replaced. Of what Python writes itself only temporary files fail.
 """
 
-from __future__ import annotations
-
 import _sqlite3
 import ctypes
 import errno

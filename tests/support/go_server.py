@@ -4,8 +4,6 @@ A loopback mock of the original CallFS server in Go: no paging, ranges, entity t
 Like the original, it finds ``+,=:@&$;`` only if they are sent unescaped, and ignores case in a listing's directory.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import threading

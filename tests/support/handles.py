@@ -1,7 +1,5 @@
 """A test case with the file handles of an in-process engine."""
 
-from __future__ import annotations
-
 import os
 import random
 

@@ -1,7 +1,5 @@
 """Counts the bytes that this process passes to SHA-256, in all threads."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator
 from contextlib import contextmanager

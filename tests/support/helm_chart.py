@@ -1,7 +1,5 @@
 """The location of the Helm chart, and values that its schema must accept or refuse."""
 
-from __future__ import annotations
-
 from tests.support.dockerfile import ROOT
 
 CHART = ROOT / "etc/helm/callfs"

@@ -5,8 +5,6 @@ It has HTTPS on port 443, restricted users, explicit sharing, versions and a nig
 added, and Alice has accepted her invitation. The certificate is self-signed, and the machine's programs trust it.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

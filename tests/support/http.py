@@ -3,8 +3,6 @@ A blocking HTTP/1.1 client on plain sockets: it sends exactly what a test says, 
 sending its body when an answer is there before the end.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re
@@ -170,7 +168,7 @@ class Wire:
                     return False
                 try:
                     self.send(piece[start : start + _PIECE_BYTES])
-                except (BrokenPipeError, ConnectionResetError):
+                except BrokenPipeError, ConnectionResetError:
                     return False
         return True
 
@@ -190,7 +188,7 @@ class Wire:
         secure.settimeout(within_seconds)
         try:
             self._received += secure.recv(_PIECE_BYTES)
-        except (ssl.SSLWantReadError, TimeoutError):
+        except ssl.SSLWantReadError, TimeoutError:
             return False
         except OSError:
             return True

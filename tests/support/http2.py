@@ -1,7 +1,5 @@
 """A blocking HTTP/2 client; it stops sending a body when an answer is there before the end."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import ssl

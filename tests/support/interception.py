@@ -1,7 +1,5 @@
 """A proxy in front of a server that can lose what passes through it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

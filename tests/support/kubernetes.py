@@ -4,8 +4,6 @@ A real Kubernetes API server with etcd on loopback, and Helm and kubectl as its 
 It has no controllers and no kubelet, so it validates and stores objects but runs nothing; see ``pods.py``.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import os
@@ -93,7 +91,7 @@ class ApiServer:
         try:
             with closing(Client(("127.0.0.1", self._port), self._token, tls=Trust(str(self._cert_file)))) as client:
                 return client.request("GET", path).status == 200
-        except (OSError, EOFError):
+        except OSError, EOFError:
             return False
 
     def kubeconfig(self, namespace):

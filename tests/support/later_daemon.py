@@ -4,8 +4,6 @@ A daemon whose wall clock is ahead: ``python -m tests.support.later_daemon DAYS 
 It is the ordinary server; to it and to the others of its cluster so much time has passed.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What is logged during a test."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.logger import globalLogPublisher

@@ -9,8 +9,6 @@ The imports of ``callfs`` and ``twistd`` cost more than their work, so these pro
 :mod:`tests.support.machine_forks`.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import shlex

@@ -6,8 +6,6 @@ the source of the tests, and fails for a block that no test asks for. If a test 
 ``.. not run: REASON`` directly before its ``code-block`` directive, and try it manually when you change it.
 """
 
-from __future__ import annotations
-
 import re
 import textwrap
 from dataclasses import dataclass

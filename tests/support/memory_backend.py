@@ -1,7 +1,5 @@
 """Blobs in memory: the fast twin for tests of what stands above the port."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Sequence
 

@@ -4,8 +4,6 @@ The real MinIO server and its client ``mc``, confined to loopback. Tests that us
 ``tests/conftest.py`` registers the fixtures ``minio`` and ``mc``.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil
@@ -77,7 +75,7 @@ class MinioServer:
             try:
                 with closing(Client(self.address, None)) as client:
                     return client.request("GET", "/minio/health/cluster").status == 200
-            except (OSError, EOFError):
+            except OSError, EOFError:
                 return False
 
         eventually(ready, within_seconds=60, what="a ready MinIO")

@@ -4,8 +4,6 @@ The tree as a plain dict: what every request must do to it, decided in the simpl
 It knows the contract's rules of existence and permission, nothing of disks or transactions.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 ROOT = "/"

@@ -3,8 +3,6 @@ A small file system of its own for a daemon: a tmpfs in a private mount namespac
 goes away with its last process, and works without root where user namespaces are allowed.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import subprocess

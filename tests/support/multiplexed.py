@@ -1,7 +1,5 @@
 """Tests of what HTTP/2 and HTTP/3 have in common; each protocol's tests run them over its own connections."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

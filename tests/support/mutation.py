@@ -1,7 +1,5 @@
 """Random damage to valid input, for fuzzing parsers."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from random import Random
 

@@ -3,8 +3,6 @@ Machines of their own for daemons: network namespaces around a router, whose rul
 silently, in one direction or both. It all goes away with its last process. Needs root.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import subprocess

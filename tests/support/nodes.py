@@ -1,7 +1,5 @@
 """Several nodes in one process: one store, a disk for each, one S3 for all, and peers that talk without a wire."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Mapping, Sequence
 from typing import Any

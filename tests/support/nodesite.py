@@ -1,7 +1,5 @@
 """The routes that administer nodes, on a real site over several nodes in one process."""
 
-from __future__ import annotations
-
 import json
 import secrets
 import time

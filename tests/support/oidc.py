@@ -1,7 +1,5 @@
 """An OpenID Connect provider on loopback whose responses a test controls."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -4,8 +4,6 @@ A node with an older version of replicated commands: ``python -m tests.support.o
 It is the ordinary server, but announces that version and stops, as the released one does, at whatever is newer.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from typing import Any

@@ -4,8 +4,6 @@ Pebble, the ACME test CA of Let's Encrypt, from Debian's package.
 It listens only on loopback, and resolves names only through its own DNS server, where every name is 127.0.0.1.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil
@@ -125,7 +123,7 @@ class Pebble:
             client = RoutedClient(self._network, (HOST, port), None, tls=tls)
         try:
             return client.request(method, target, **options)
-        except (OSError, EOFError):
+        except OSError, EOFError:
             return None
         finally:
             client.close()

@@ -1,7 +1,5 @@
 """A real PgBouncer from Debian's package, before a PostgreSQL server of the tests."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

@@ -5,8 +5,6 @@ A pod gets the arguments, environment, user, volumes and read-only root of its m
 resource limits. Instead of its own network it has a loopback address, on which alone it listens. Requires root.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import re
@@ -74,7 +72,7 @@ class Pod(Container):
         ) as client:
             try:
                 return client.request("GET", request["path"]).status == 200
-            except (OSError, EOFError):
+            except OSError, EOFError:
                 return False
 
     def wait_for_probe(self, kind):

@@ -1,7 +1,5 @@
 """A real PostgreSQL server from Debian's packages, on a free port, in a temporary folder."""
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import hashlib

@@ -1,7 +1,5 @@
 """Stands between a client and a PostgreSQL server and breaks connections: at a COMMIT, or all at once."""
 
-from __future__ import annotations
-
 import contextlib
 import enum
 import socket

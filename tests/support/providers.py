@@ -1,7 +1,5 @@
 """Who provides a port, and who is held to its contract."""
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import pkgutil

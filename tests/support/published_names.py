@@ -4,8 +4,6 @@ Finds the names that others write down: of metrics, log events, the command line
 It reads the source of any version of the package, and imports nothing of it.
 """
 
-from __future__ import annotations
-
 import ast
 import dataclasses
 import dis

@@ -1,7 +1,5 @@
 """Twins for a node of the cluster: a state machine in memory and a file, a network without sockets, an observer."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import hashlib

@@ -1,7 +1,5 @@
 """Daemons that keep the metadata themselves, by Raft: without any server but themselves."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager

@@ -5,8 +5,6 @@ goes through here, and can be held up in one direction or both, slowed down, or 
 For whoever may not make network namespaces, and for weather that those don't have.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 import socket
@@ -126,7 +124,7 @@ class Ways:
             hello = _first_frame(near)
             dialer = msgspec.msgpack.decode(hello[_LENGTH_BYTES:])[_IDENTITY][0]
             far = socket.create_connection(target)
-        except (OSError, EOFError, msgspec.DecodeError):
+        except OSError, EOFError, msgspec.DecodeError:
             self._end(near)
             return
         self._keep(far)

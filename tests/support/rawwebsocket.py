@@ -2,8 +2,6 @@
 A WebSocket client within the reactor, frame by frame, and a real site for it over the file system of a test.
 """
 
-from __future__ import annotations
-
 import base64
 import secrets
 import struct

@@ -4,8 +4,6 @@ Real Redis servers, each on a port of its own in a temporary folder, from Debian
 They are stopped, killed, paused and started again as a test wants.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal
@@ -66,7 +64,7 @@ class RedisServer:
     def _answers(self) -> bool:
         try:
             return self.command("PING") == "PONG"
-        except (OSError, RuntimeError):
+        except OSError, RuntimeError:
             return False
 
     def kill(self) -> None:

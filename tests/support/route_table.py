@@ -1,7 +1,5 @@
 """The routes that the source declares, found without building a node."""
 
-from __future__ import annotations
-
 import pkgutil
 from importlib import import_module
 

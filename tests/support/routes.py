@@ -1,7 +1,5 @@
 """Routes called without a socket, over a real file system: what the transport does besides is in its own tests."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The worst hour of a small node: a gallery of large photos, sign-ins and slow transfers, all at once."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import random

@@ -6,8 +6,6 @@ With an endpoint of one's own the usual ``AWS_*`` variables give the credentials
 server-side encryption (the bucket's own unless set).
 """
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import socket

@@ -1,7 +1,5 @@
 """Clients for the S3 API of a test daemon: boto3, and raw requests that botocore signs."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

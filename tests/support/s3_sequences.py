@@ -5,8 +5,6 @@ A sequence depends only on its seed. It names versions and uploads as ``@N@``, a
 each :class:`Server` translates these names to and from its own IDs.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -5,8 +5,6 @@ They were seen on SeaweedFS 4.44, Garage 1.2, versitygw 1.0 and rclone 1.76, or 
 Backblaze B2 and Google.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from typing import Any

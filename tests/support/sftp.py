@@ -1,7 +1,5 @@
 """SFTP clients for a daemon on loopback: paramiko, which needs no other program, and the options of OpenSSH."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import closing, contextmanager
 

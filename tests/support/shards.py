@@ -1,7 +1,5 @@
 """Places for shards in memory: nodes that can be full, slow or away, and shards that can be damaged."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Makes reads and writes transfer less than was requested, as they may on a network or nearly full file system."""
 
-from __future__ import annotations
-
 import os
 from contextlib import contextmanager
 from unittest import mock

@@ -3,8 +3,6 @@ Signature V4, once more: worked out from a request as it came over the wire, ste
 API request" (AWS Identity and Access Management User Guide).
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import re

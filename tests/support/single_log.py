@@ -1,7 +1,5 @@
 """A log of one node in memory, in front of a real state: what a cluster does to a state, without a cluster."""
 
-from __future__ import annotations
-
 from itertools import count
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A site on a socket, with routes that a test makes up, for trial's reactor; blocking clients run in threads."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import tempfile

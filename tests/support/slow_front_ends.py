@@ -1,7 +1,5 @@
 """Slow transfers through each front end of a node. Every transfer has its own connection, which costs the most."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Many transfers that stop halfway, as those of slow clients do, until they are told to finish."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import ssl

@@ -1,7 +1,5 @@
 """A twin of a state machine that knows beforehand what steps will come to."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import msgspec

@@ -1,7 +1,5 @@
 """SSH public keys for tests."""
 
-from __future__ import annotations
-
 import base64
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey

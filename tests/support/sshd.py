@@ -1,7 +1,5 @@
 """OpenSSH's server on loopback, as a reference for the behavior and the speed of SFTP."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import shutil

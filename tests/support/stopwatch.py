@@ -5,8 +5,6 @@ That an answer comes in time is a promise of the product; that other processes l
 thread sleeps for short times, and how much too late it is woken tells how long whoever is ready has to wait.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from bisect import bisect_right

@@ -1,7 +1,5 @@
 """A server that can be out of reach: a port that leads to another one, or nowhere."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Processes forked from one that has imported CallFS are as those of a fresh interpreter."""
 
-from __future__ import annotations
-
 import json
 import os
 import random
@@ -79,7 +77,7 @@ def is_there(pid: int) -> bool:
     """Whether a process runs; a zombie doesn't."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[0] != "Z"
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
 
 

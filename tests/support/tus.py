@@ -1,7 +1,5 @@
 """Speaks tus 1.0, the protocol of uploads that can be resumed, over the tests' own client."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections.abc import Mapping
 

@@ -4,8 +4,6 @@ Runs a command with the system calls that a systemd unit leaves it, without syst
 ``python -m tests.support.unit_sandbox UNIT COMMAND...``
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import functools

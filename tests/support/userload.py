@@ -1,7 +1,5 @@
 """Users who are busy with a cluster while something happens to it, and what has to be there afterwards."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import threading
@@ -42,7 +40,7 @@ def asked(request: Callable[[], Answer]) -> Said:
     """What was said to a request, if the connection lasted."""
     try:
         return said(request())
-    except (OSError, EOFError):
+    except OSError, EOFError:
         return LOST
 
 

@@ -1,7 +1,5 @@
 """The only place where tests wait: always for something, always with a limit."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar, cast

@@ -1,7 +1,5 @@
 """A blocking WebSocket client (RFC 6455) on a plain socket, frame by frame."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import hashlib

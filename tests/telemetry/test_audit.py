@@ -1,7 +1,5 @@
 """The audit log on a disk that fills up."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

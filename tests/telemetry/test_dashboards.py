@@ -1,7 +1,5 @@
 """The dashboard and the alert rules ask for what the daemon exports."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Events in the journal of systemd."""
 
-from __future__ import annotations
-
 import os
 import socket
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What the log writes, and what it never does."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Log lines of several processes reach one output intact."""
 
-from __future__ import annotations
-
 import json
 import os
 import select

@@ -1,7 +1,5 @@
 """Log lines on their way out: whole, and never waited for."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """What is counted, and under which names."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

@@ -1,7 +1,5 @@
 """The metrics of several processes, as one."""
 
-from __future__ import annotations
-
 from callfs.backends.peer.circuit_breaker import BreakerState
 from callfs.backends.peer.metrics import PeerMetrics
 from callfs.telemetry.aggregation import AggregatingCollector, encode_samples

@@ -1,7 +1,5 @@
 """What is kept out of the log, and what isn't."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 from pathlib import Path

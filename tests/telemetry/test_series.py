@@ -1,7 +1,5 @@
 """Tests for ``callfs.telemetry.series``: what it gives Prometheus is what its own library would."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 from prometheus_client import CollectorRegistry, Counter, Histogram, generate_latest

@@ -1,7 +1,5 @@
 """On whose behalf something is done."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import Deferred
 
 from callfs.telemetry import tracing

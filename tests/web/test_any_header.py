@@ -1,7 +1,5 @@
 """Every header that the API reads, with any content: it is understood or refused, and never takes long."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

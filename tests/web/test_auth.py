@@ -1,7 +1,5 @@
 """Bearer tokens become principals."""
 
-from __future__ import annotations
-
 import pytest
 
 from callfs.auth.authenticator import ApiKeys

@@ -1,7 +1,5 @@
 """The cookie with which a browser reads files."""
 
-from __future__ import annotations
-
 import pytest
 
 from callfs.auth.browser_session import LIFETIME_SECONDS, BrowserSessions

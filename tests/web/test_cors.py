@@ -1,7 +1,5 @@
 """Pages of other origins."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

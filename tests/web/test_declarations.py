@@ -1,7 +1,5 @@
 """The checks, the validation and the responses that follow from a route's declaration."""
 
-from __future__ import annotations
-
 import json
 from typing import Annotated, Literal
 

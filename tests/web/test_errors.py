@@ -1,7 +1,5 @@
 """The one table of statuses, and errors as answers."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Klein serves the routes, and the shortcut for transfers gives the same responses."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import inspect

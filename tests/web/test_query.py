@@ -1,7 +1,5 @@
 """Query parameters that a request can't mean as they stand."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """The declaration of routes, and the table of them."""
 
-from __future__ import annotations
-
 import pytest
 from klein import Klein
 from twisted.internet.defer import Deferred

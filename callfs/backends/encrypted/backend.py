@@ -1,7 +1,5 @@
 """The backend wrapper that encrypts the blobs whose IDs have a key number."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, cast
 

@@ -10,8 +10,6 @@ The messages have the contexts ``callfs upload <id> <offset>`` for the record at
 ``callfs upload-note <id>`` for the note, which the log has in base64, and ``callfs upload-result <id>``.
 """
 
-from __future__ import annotations
-
 import struct
 from base64 import b64decode, b64encode
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """Reads ranges of an encrypted blob."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from twisted.internet.defer import Deferred, fail, succeed

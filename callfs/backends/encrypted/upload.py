@@ -1,7 +1,5 @@
 """A staged blob that encrypts its content on the way to another staged blob."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from cryptography.cobblestone import Cobblestone256Encryptor

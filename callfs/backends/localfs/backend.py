@@ -1,7 +1,5 @@
 """The backend that stores blobs as files on the local disk."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

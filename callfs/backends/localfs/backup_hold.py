@@ -5,8 +5,6 @@ The backup creates and locks a hold directory inside the data directory. Blobs d
 there. If a backup is killed, the next blob deletion or the next backup removes its hold directory.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -9,8 +9,6 @@ On ext4 and XFS, one ``syncfs`` covers a batch if there is little other dirty da
 disk's cache and to detect a failed file system.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import deque
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Free space accounting and error translation for the local disk."""
 
-from __future__ import annotations
-
 import enum
 import errno
 import os

@@ -1,7 +1,5 @@
 """Monitors whether the local disk accepts new blobs, so that operators notice a problem before users do."""
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Finds out how much of a file's space its deletion would not free. Everything in this module blocks."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import struct

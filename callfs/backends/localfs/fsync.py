@@ -1,7 +1,5 @@
 """Directory fsync that is shared by concurrent writers."""
 
-from __future__ import annotations
-
 import errno
 import threading
 from collections.abc import Callable

@@ -6,8 +6,6 @@ orphans. Likewise, a directory must not be mistaken for the registered one if it
 swapped.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 

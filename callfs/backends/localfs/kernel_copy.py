@@ -8,8 +8,6 @@ Each step copies a range in one thread while another verifies and hashes it. A s
 undone, and the caller writes the rest in the ordinary way, which finds another copy or reports the cause.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 

@@ -9,8 +9,6 @@ that older versions do not mistake it for a whole file. If the metadata and all 
 The label of an encrypted blob is a message under the same key, in an attribute with the suffix ``.encrypted``.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 

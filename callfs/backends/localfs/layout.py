@@ -5,8 +5,6 @@ Locates and lists blobs in a data directory: ``blobs/<2>/<id>``, ``staging/<id>`
 quarantine, and ``sums/<2>/<id>`` is a blob's sidecar. File operations in this module block and raise ``OSError``.
 """
 
-from __future__ import annotations
-
 import heapq
 import os
 import re

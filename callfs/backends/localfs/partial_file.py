@@ -8,8 +8,6 @@ beyond that size is ignored. Everything in this module blocks and must run in a 
 The length of an encrypted upload is only an estimate, because its overhead depends on the number of checkpoints.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

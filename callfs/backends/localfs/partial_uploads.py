@@ -1,7 +1,5 @@
 """Storage for resumable uploads on the local disk. See :class:`IPartialUploadStore`."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Callable, Sequence
@@ -99,7 +97,7 @@ class LocalPartialUploadStore:
             file = PartialFile(self._disk, self._directory, content_id)
             try:
                 is_usable = not os.path.exists(f"{self._results}/{content_id}") and file.load()
-            except (FileNotFoundError, ValueError):
+            except FileNotFoundError, ValueError:
                 is_usable = False
             except OSError as error:
                 # A transient read error is no reason to remove the upload. The next startup retries it.

@@ -1,7 +1,5 @@
 """Reads an open blob on the local disk."""
 
-from __future__ import annotations
-
 import os
 
 from twisted.internet.defer import Deferred, fail, succeed

@@ -1,7 +1,5 @@
 """Counts the disk space that the processes of a node have reserved."""
 
-from __future__ import annotations
-
 import mmap
 
 SLOT_BYTES = 24

@@ -1,7 +1,5 @@
 """Locks a data directory for one daemon, and stores its identity."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

@@ -5,8 +5,6 @@ A scratch file has no name, so it disappears with its process. Its blocks are en
 in memory. This detects damage, and keeps plaintext off the disk whether or not encryption is enabled.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Stores sidecars as ``sums/<2>/<id>``. See :mod:`callfs.backends.sidecars`. Everything in this module blocks."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 

@@ -1,7 +1,5 @@
 """The file operations of a staged blob. Everything in this module blocks."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Callable, Mapping, Sequence

@@ -5,8 +5,6 @@ Flushes any number of files to disk with a single ``syncfs`` call.
 there is little dirty data. If a call is slow anyway, as on a spinning disk, it is suspended for a while.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import time

@@ -5,8 +5,6 @@ Python of the self-contained file is built for an old C library, and also lacks 
 If the kernel or the file system does not support a call, its wrapper reports that and the caller falls back.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import mmap

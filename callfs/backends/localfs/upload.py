@@ -1,7 +1,5 @@
 """Buffers a staged blob's data on the reactor thread, and writes it to the file in worker threads."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Awaitable, Callable
 from typing import TypeVar

@@ -1,7 +1,5 @@
 """The backend for blobs on another node's local disk."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta

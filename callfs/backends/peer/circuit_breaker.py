@@ -19,8 +19,6 @@ Jitter shortens each delay by up to half, so that many nodes do not retry a peer
 from the peer ends the delay.
 """
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Sends requests to other nodes, with the internal secret and the ID of the originating request."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 

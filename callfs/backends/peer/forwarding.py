@@ -1,7 +1,5 @@
 """Forwards client requests to another node and returns its responses."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Mapping
 
 from twisted.internet.defer import CancelledError, Deferred

@@ -1,7 +1,5 @@
 """Metrics for calls to other nodes."""
 
-from __future__ import annotations
-
 from prometheus_client import CollectorRegistry, Counter, Gauge
 
 from callfs.backends.peer.circuit_breaker import BreakerState

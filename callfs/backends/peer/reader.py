@@ -1,7 +1,5 @@
 """Reads an open blob on another node."""
 
-from __future__ import annotations
-
 import os
 
 from twisted.internet.defer import Deferred, DeferredLock, fail, succeed

@@ -1,7 +1,5 @@
 """Discovers the other nodes and provides access to their blobs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from urllib.parse import quote

@@ -1,7 +1,5 @@
 """Sends requests to one peer through its circuit breaker, and verifies that the intended node responded."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, TypeVar

@@ -1,7 +1,5 @@
 """Reads the headers and small bodies of peer responses."""
 
-from __future__ import annotations
-
 import msgspec
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime

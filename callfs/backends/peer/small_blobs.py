@@ -1,7 +1,5 @@
 """Sends or fetches the small blobs of one peer and one reactor iteration in a single request."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

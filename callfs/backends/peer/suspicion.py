@@ -5,8 +5,6 @@ A peer is *suspected* after a connection failure, a timeout or a failed probe, a
 A probe is a ``HEAD`` of a blob that cannot exist. Each process that encounters the suspicion probes once a second.
 """
 
-from __future__ import annotations
-
 import hashlib
 import mmap
 from collections.abc import Awaitable, Callable, Coroutine
@@ -136,7 +134,7 @@ class FailureDetector:
         try:
             check = self._check(instance_id)
             is_healthy = await with_timeout(check, PROBE_TIMEOUT_SECONDS, self._clock, TimeoutError)
-        except (PeerUnavailable, TimeoutError, CancelledError):
+        except PeerUnavailable, TimeoutError, CancelledError:
             pass
         except Exception as error:
             log_failed(_log, "could not probe node {node}", error, event="probe_failed", node=instance_id)

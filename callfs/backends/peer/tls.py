@@ -1,7 +1,5 @@
 """Verifies the TLS certificates of other nodes."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Sequence
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Uploads a blob to another node in one PUT, either from memory or as a stream with back-pressure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 

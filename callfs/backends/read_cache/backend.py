@@ -1,7 +1,5 @@
 """The backend wrapper that reads the bucket's blobs and sidecars through the cache."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import closing
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Creates and deletes the cache's files, and keeps them within its size. Only the main process does this."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import stat
@@ -197,7 +195,7 @@ class CacheDirectory:
         """See :meth:`ICacheDirectory.blob_ids`."""
         try:
             os.stat(self._files.blocks_path)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return []  # even if it cannot be created
         self.refresh()
         return list({blob_id_of(name) for name in self._index.names()})

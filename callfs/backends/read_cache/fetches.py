@@ -5,8 +5,6 @@ A *fetch* is one request for consecutive blocks. It advances whenever any reader
 download delays no other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 

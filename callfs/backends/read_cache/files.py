@@ -10,8 +10,6 @@ A header has the size of the object, and a CRC-32 of the block's identity and co
 block without one is merely absent. Nothing is synced, because the CRC also reveals a torn write.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -7,8 +7,6 @@ content can prove itself. Content that is read again too late for that is recogn
 its name, which outlives the file.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 
 _PROBATION_SHARE = 10

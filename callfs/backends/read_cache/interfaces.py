@@ -1,7 +1,5 @@
 """The parts of the read cache that the layers above it know."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import ParamSpec, Protocol, TypeVar
 

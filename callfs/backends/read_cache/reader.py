@@ -1,7 +1,5 @@
 """Reads an object from the cache, and chooses the ranges to request for the blocks that it lacks."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import CancelledError, Deferred, fail, succeed
 from zope.interface import implementer
 

@@ -5,8 +5,6 @@ New blocks wait in a bounded queue, from which they can already be read. They ar
 main process has created their files.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Callable, Iterable

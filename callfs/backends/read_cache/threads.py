@@ -1,7 +1,5 @@
 """Threads for the cache's disk, whose callers stop waiting if it is slow."""
 
-from __future__ import annotations
-
 import errno
 import math
 from collections.abc import Callable, Sequence

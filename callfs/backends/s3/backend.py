@@ -1,7 +1,5 @@
 """The backend that stores blobs as objects in an S3 bucket."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import Any, TypeVar
 

@@ -1,7 +1,5 @@
 """Checks that a bucket prefix and the metadata store belong together, before either is used."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import msgspec

@@ -1,7 +1,5 @@
 """Sends signed requests to one bucket, and retries transient failures."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Mapping
 from email.utils import parsedate_to_datetime
 from typing import Any, TypeVar
@@ -262,7 +260,7 @@ class S3Client:
         try:
             server_seconds = parsedate_to_datetime(date).timestamp()
             return self._now() / 1_000_000 - server_seconds
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             return 0.0
 
 

@@ -5,8 +5,6 @@ The codes are from "Error responses" in the Amazon S3 API Reference. Those that 
 MinIO.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 

@@ -5,8 +5,6 @@ Metadata is fixed when an upload begins. A label therefore has a digest only if 
 and shards have no label.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -69,5 +67,5 @@ def parse_label(headers: Mapping[str, str], blob_id: str, keys: Keyring) -> Labe
         if number := key_number(blob_id):
             data = decrypt(keys.key(number), context_of("label", blob_id), data)
         return msgspec.msgpack.decode(data, type=Label)
-    except (ValueError, msgspec.DecodeError, MessageDamaged):
+    except ValueError, msgspec.DecodeError, MessageDamaged:
         return None

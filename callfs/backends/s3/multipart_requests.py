@@ -1,7 +1,5 @@
 """Multipart uploads, the cleanup of abandoned ones, and server-side copies."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import NamedTuple
 

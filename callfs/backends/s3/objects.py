@@ -1,7 +1,5 @@
 """Writes, reads, lists, copies and deletes whole objects."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -285,7 +283,7 @@ def _parse_head(key: str, response: S3Response) -> ListedObject | None:
     try:
         modified_at = int(parsedate_to_datetime(response.headers["last-modified"]).timestamp() * 1_000_000)
         return ListedObject(key, int(response.headers["content-length"]), modified_at)
-    except (KeyError, ValueError, OverflowError):
+    except KeyError, ValueError, OverflowError:
         return None
 
 

@@ -1,7 +1,5 @@
 """Collects the content of an upload's next part, within the memory that the process has for parts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial

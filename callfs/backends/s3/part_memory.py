@@ -9,8 +9,6 @@ A sender that stalls looks fast at first. The buffers therefore start with a sma
 parts that fast senders have recently filled.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Uploads the parts of a multipart upload concurrently."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredLock

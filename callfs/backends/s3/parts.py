@@ -1,7 +1,5 @@
 """Part sizes within S3's limits (at most 10,000 parts of at least 5 MiB each), and the buffer for a part."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from callfs.backends.s3.request import Chunks

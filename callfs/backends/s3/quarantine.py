@@ -1,7 +1,5 @@
 """Keeps orphaned blobs under other keys for a while before they are deleted."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 from callfs.backends.interfaces import BlobStat

@@ -1,7 +1,5 @@
 """Reads an open blob. Sequential reads share one response."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twisted.internet.defer import Deferred, DeferredLock, DeferredSemaphore, fail, succeed

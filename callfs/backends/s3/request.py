@@ -1,7 +1,5 @@
 """Value types for S3 requests, their responses, and the URLs of a bucket."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re

@@ -1,7 +1,5 @@
 """The settings of the S3 backend, and the layout of its object keys."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from callfs.config.schema import BackendConfig

@@ -5,8 +5,6 @@ Some servers, such as Ceph gateways, refuse every ``If-Match`` whose ETag has th
 refusal therefore counts as a lost race only if the object has changed. Otherwise the next dialect is tried.
 """
 
-from __future__ import annotations
-
 import enum
 
 from callfs.backends.s3.errors import S3Refusal

@@ -1,7 +1,5 @@
 """Stores sidecars as the objects ``sums/<2>/<id>``. See :mod:`callfs.backends.sidecars`."""
 
-from __future__ import annotations
-
 from twisted.logger import Logger
 
 from callfs.backends.s3.errors import S3Fault, S3Refusal, S3Unreachable

@@ -1,7 +1,5 @@
 """Resolves S3 credentials and signs requests with Signature V4, both using botocore."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from typing import Any

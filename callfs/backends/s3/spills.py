@@ -1,7 +1,5 @@
 """Temporary objects that hold the start of a slow upload's part; see :mod:`callfs.backends.s3.part_memory`."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Collection
 from contextlib import suppress
 from typing import NamedTuple

@@ -5,8 +5,6 @@ A bucket that is unavailable at startup must not stop the node from serving cont
 However, an unverified bucket must be neither swept for orphans nor written to.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, TypeVar
 

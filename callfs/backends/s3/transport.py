@@ -1,7 +1,5 @@
 """Sends a single attempt of an S3 request."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any

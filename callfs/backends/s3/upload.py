@@ -1,7 +1,5 @@
 """Uploads a blob in one request if it is small, and in concurrent parts otherwise."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Parses and generates the XML documents of the S3 API."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

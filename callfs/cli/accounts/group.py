@@ -1,7 +1,5 @@
 """``callfs group``: manages groups and their members."""
 
-from __future__ import annotations
-
 import click
 
 from callfs.cli.administrator import connected, server_options

@@ -1,7 +1,5 @@
 """``callfs key``: creates, lists and revokes stored API keys, S3 keys and SSH keys."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from datetime import UTC, datetime
 from typing import Any

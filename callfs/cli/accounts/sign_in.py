@@ -1,7 +1,5 @@
 """The commands of ``callfs user`` for invitations, second factors and sessions."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 
 import click

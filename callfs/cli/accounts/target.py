@@ -1,7 +1,5 @@
 """Chooses what ``callfs user`` acts on: the local node if there is a configuration, and otherwise a server."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """``callfs user``: manages users and their sign-in, in the metadata store or in the local configuration file."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, closing, nullcontext, suppress
 from dataclasses import asdict, replace

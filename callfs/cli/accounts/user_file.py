@@ -1,7 +1,5 @@
 """Changes the users and API keys in a configuration file."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import secrets

@@ -1,7 +1,5 @@
 """``callfs backup``: a point-in-time backup of the metadata and content, taken while the daemons run."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -278,7 +276,7 @@ async def _prune_repository(order: Order, store: IMetadataStore, reactor: Any, p
     try:
         await store.open(expected_id=read_manifest(series[-1]).store_id)
         installation = (await read_lineage(store)).id
-    except (CallFSError, StartupError, OSError):  # a full disk can be the cause, and the reason for pruning
+    except CallFSError, StartupError, OSError:  # a full disk can be the cause, and the reason for pruning
         if (recorded := order.offsite.last_sender()) is None:
             raise
         installation = recorded

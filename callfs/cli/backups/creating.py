@@ -1,7 +1,5 @@
 """Creates the backup of a node or cluster, makes room for it if necessary, and records the result."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, nullcontext

@@ -1,7 +1,5 @@
 """Reads what decides the line of a backup, and words the result; see :mod:`callfs.offline.lines`."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import shlex

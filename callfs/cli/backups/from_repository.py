@@ -1,7 +1,5 @@
 """``callfs restore --offsite``: downloads a snapshot, or the part of it that one path needs."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import sys

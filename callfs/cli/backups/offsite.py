@@ -1,7 +1,5 @@
 """``callfs backup --offsite``: sends the new backup to a restic repository, and records the result."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The options of one run of ``callfs backup``."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path

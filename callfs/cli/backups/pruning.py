@@ -1,7 +1,5 @@
 """Removes old backups: after a new one, when the disk is full, and for ``callfs backup --prune``."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

@@ -1,7 +1,5 @@
 """Records the results of backups for the status."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``callfs repair``: sends the content of lost files from the backups to the running node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The output about a new backup."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """``callfs restore``: restores a backup to an empty node or to a node whose disk was lost."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Checks whether a restored node can start and serve its files."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 

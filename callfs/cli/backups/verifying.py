@@ -1,7 +1,5 @@
 """``callfs backup --verify``."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

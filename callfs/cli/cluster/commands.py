@@ -1,7 +1,5 @@
 """``callfs cluster``: shows and changes the membership of the metadata cluster."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """``callfs cluster token`` and ``callfs cluster renew``: issue join tokens and node certificates."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import sys

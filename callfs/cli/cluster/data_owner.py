@@ -1,7 +1,5 @@
 """Drops root's privileges for work in a data directory, whose owner could replace any entry with a symlink."""
 
-from __future__ import annotations
-
 import os
 import pwd
 from collections.abc import Iterator

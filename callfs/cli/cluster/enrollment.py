@@ -1,7 +1,5 @@
 """Fetches a cluster's CA and secrets with a join token, and reserves the new node's ID."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import time
@@ -121,7 +119,7 @@ def fetch_ca(url: str, *, is_optional: bool = False) -> tuple[x509.Certificate, 
         if status == HTTPStatus.OK:
             pem = msgspec.json.decode(body, type=_CaBody).certificate
             return x509.load_pem_x509_certificate(pem.encode()), local_host
-    except (msgspec.DecodeError, ValueError):
+    except msgspec.DecodeError, ValueError:
         pass
     raise SetupFailed(
         f"the server at {url} does not accept join tokens; use the URL that 'callfs cluster token' prints"

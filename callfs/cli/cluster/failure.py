@@ -1,7 +1,5 @@
 """The failure of a command that sets up a node, and its report."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

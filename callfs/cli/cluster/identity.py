@@ -1,7 +1,5 @@
 """A new node's ID and addresses, from the options and from this machine."""
 
-from __future__ import annotations
-
 import fcntl
 import ipaddress
 import re

@@ -4,8 +4,6 @@ Checks that a joining node has the cluster's encryption keys, which are never tr
 A node without them would count toward the quorum, and then exit. The member checks again when it adds the node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

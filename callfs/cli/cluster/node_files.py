@@ -1,7 +1,5 @@
 """The configuration, keys and certificates of a node that ``callfs cluster init`` or ``join`` sets up."""
 
-from __future__ import annotations
-
 import copy
 import json
 import os

@@ -1,7 +1,5 @@
 """``callfs cluster recover``: forms a new cluster from one surviving node after a permanent loss of quorum."""
 
-from __future__ import annotations
-
 import secrets
 import sqlite3
 import sys

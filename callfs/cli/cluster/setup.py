@@ -1,7 +1,5 @@
 """``callfs cluster init``, and ``callfs cluster join`` with a token: configure a node and start it."""
 
-from __future__ import annotations
-
 import os
 import re
 import secrets

@@ -1,7 +1,5 @@
 """Starts a configured node, under systemd or in the foreground, and waits until it is a ready voter."""
 
-from __future__ import annotations
-
 import math
 import os
 import shlex

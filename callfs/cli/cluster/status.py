@@ -1,7 +1,5 @@
 """Merges the views of all responding nodes into the output of ``callfs cluster status``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeGuard
 

@@ -1,7 +1,5 @@
 """Removes the store of a node that has never held data, such as the one that the Debian package starts."""
 
-from __future__ import annotations
-
 import secrets
 import shutil
 import sqlite3
@@ -133,7 +131,7 @@ def _has_rows(path: Path, query: str, if_unreadable: bool, *parameters: str) -> 
             DatabaseFile(path, read_only=True, busy_seconds=_BUSY_SECONDS).reader(may_wait=True)
         ) as reader:
             return bool(reader.execute(query, parameters).fetchall())
-    except (sqlite3.Error, StoreUnusable):
+    except sqlite3.Error, StoreUnusable:
         return if_unreadable
 
 

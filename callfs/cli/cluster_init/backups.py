@@ -1,7 +1,5 @@
 """Runs the scheduled backup of a server that becomes a cluster, and extends it to all nodes."""
 
-from __future__ import annotations
-
 import time
 
 import click

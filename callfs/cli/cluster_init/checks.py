@@ -1,7 +1,5 @@
 """The reasons to refuse a conversion. Nothing here changes the server."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The options of ``callfs cluster init``. This module completes the group ``cluster``."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

@@ -11,8 +11,6 @@ A failure is rolled back only while the new node has not registered. Afterwards,
 the old database refers to.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

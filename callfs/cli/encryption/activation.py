@@ -1,7 +1,5 @@
 """Changes the key for new content. Nothing is recorded until every node and the saved copy have the key."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator, Mapping

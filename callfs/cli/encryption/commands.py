@@ -1,7 +1,5 @@
 """The commands of ``callfs encryption``."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import sys

@@ -1,7 +1,5 @@
 """Requests to the encryption routes of the registered nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """What is stored under which key, as ``callfs encryption status`` and ``rewrite`` report it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Runs the rewrite in batches, each with the space that the nodes can spare at that moment."""
 
-from __future__ import annotations
-
 import os
 import time
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Restores a path of a backup into the running node, through the importer."""
 
-from __future__ import annotations
-
 import io
 import shlex
 from collections import deque

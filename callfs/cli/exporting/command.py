@@ -1,7 +1,5 @@
 """``callfs export``: writes the files of a node to a directory, without its daemon."""
 
-from __future__ import annotations
-
 import os
 import resource
 import secrets

@@ -1,7 +1,5 @@
 """``callfs restore --path`` and ``--to``: restores files from a backup to a directory or to the running node."""
 
-from __future__ import annotations
-
 import heapq
 import time
 from collections.abc import Sequence

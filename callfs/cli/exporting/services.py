@@ -1,7 +1,5 @@
 """Blocking access to a node's metadata store, bucket and peers. The reactor runs in a background thread."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import Counter

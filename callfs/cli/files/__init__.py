@@ -41,8 +41,6 @@ They use :mod:`callfs.client` and import no server code, so that they start quic
 =====================  ===============================================================
 """
 
-from __future__ import annotations
-
 _PACKAGE = "callfs.cli.files"
 
 COMMANDS = {

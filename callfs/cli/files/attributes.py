@@ -1,7 +1,5 @@
 """``callfs chmod``, ``callfs chown`` and ``callfs tag``: change the attributes of files on a server."""
 
-from __future__ import annotations
-
 import difflib
 import re
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """``callfs ls``, ``callfs tree`` and ``callfs cat``: list and read files on a server."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """``callfs cp``, ``mv``, ``rm`` and ``mkdir``: modify files on a server without involving local files."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from contextlib import AbstractContextManager, closing, suppress
@@ -205,7 +203,7 @@ def _note_local_paths(servers: Servers, sources: tuple[str, ...], target: str, f
         remote = parse(text)
         try:
             servers.client(remote).stat(remote.path)
-        except (FileNotFound, NotADirectory, PermissionDenied, InvalidPath):
+        except FileNotFound, NotADirectory, PermissionDenied, InvalidPath:
             return False  # the command itself reports it
         return True
 

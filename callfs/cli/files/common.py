@@ -1,7 +1,5 @@
 """Options and output formatting shared by the file commands."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Copies single files from one tree to another: uploads, downloads and copies on or between servers."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Prints the devices that the history names."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

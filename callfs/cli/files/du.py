@@ -1,7 +1,5 @@
 """``callfs du``: shows the space that directories and users take up."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import asdict, replace
 

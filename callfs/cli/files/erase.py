@@ -1,7 +1,5 @@
 """``callfs erase``: permanently deletes a path with everything that the server keeps of it."""
 
-from __future__ import annotations
-
 import sys
 
 import click

@@ -1,7 +1,5 @@
 """The patterns of ``--exclude``."""
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Reports errors, and maps each kind of error to an exit status."""
 
-from __future__ import annotations
-
 import errno
 import math
 import os
@@ -156,7 +154,7 @@ def attempt_all(
     label: Callable[[T], str] = attrgetter("path"),
     paths: Callable[[T], Iterable[str]] = lambda _: (),
     jobs: int = IN_FLIGHT,
-) -> Generator[tuple[T, R], None, None]:
+) -> Generator[tuple[T, R]]:
     """
     Call a function for each item concurrently, and yield the items that succeed with their results, in order.
 

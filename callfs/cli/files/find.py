@@ -1,7 +1,5 @@
 """``callfs find``: search for files and directories on a server."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime
 from itertools import chain, islice

@@ -1,7 +1,5 @@
 """``callfs grant``, ``callfs revoke`` and ``callfs access``: share directories and explain who has access."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import asdict

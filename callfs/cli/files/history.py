@@ -1,7 +1,5 @@
 """``callfs trash``, ``versions`` and ``rollback``: recover deleted and overwritten entries."""
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Names the user's home directory as the alternative to a target that they cannot write to."""
 
-from __future__ import annotations
-
 import posixpath
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """Selects and destroys the history whose content one key wrote, for ``callfs trash empty --key``."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 from dataclasses import asdict

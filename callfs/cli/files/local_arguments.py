@@ -1,7 +1,5 @@
 """Interprets the local paths of a command line. On Windows, that includes work that POSIX leaves to the shell."""
 
-from __future__ import annotations
-
 import glob
 import os
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """A directory tree on this machine."""
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import os

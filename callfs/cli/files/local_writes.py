@@ -1,7 +1,5 @@
 """Makes the local changes of a command durable before it reports success or saves a position."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat
@@ -109,7 +107,7 @@ def _sync_all(paths: Collection[str]) -> None:
 def _sync_entry(path: str) -> None:
     try:
         descriptor = local_os.open(path, os.O_RDONLY | local_os.O_NONBLOCK)
-    except (FileNotFoundError, PermissionError):  # such as an ancestor that may only be traversed
+    except FileNotFoundError, PermissionError:  # such as an ancestor that may only be traversed
         return
     try:
         local_os.fsync(descriptor)

@@ -1,7 +1,5 @@
 """``callfs login`` and ``callfs whoami``: save the URLs and API keys of servers, and show a key's user."""
 
-from __future__ import annotations
-
 import os
 import socket
 from contextlib import suppress
@@ -92,7 +90,7 @@ def _describe(server: servers.Server) -> str | None:
     try:
         with server.client(timeout_seconds=_DESCRIBE_SECONDS, patience_seconds=0) as client:
             me = client.me()
-    except (CallFSError, InvalidLogin):
+    except CallFSError, InvalidLogin:
         return None
     return printable(f"{me.user} for {me.path}")
 

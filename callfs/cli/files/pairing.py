@@ -1,7 +1,5 @@
 """Matches the entries of a source directory with those of the target directory."""
 
-from __future__ import annotations
-
 import unicodedata
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The notices about copies that are private, or that are shared although their source is not."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The terminal progress line for transfers: a bar, bytes, speed, time remaining and file count."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Reads keys and passwords from the terminal or from standard input."""
 
-from __future__ import annotations
-
 import codecs
 import json
 import sys

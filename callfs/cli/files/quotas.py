@@ -1,7 +1,5 @@
 """Parses and formats the quotas of directories and users."""
 
-from __future__ import annotations
-
 import click
 
 from callfs.cli.files.common import F

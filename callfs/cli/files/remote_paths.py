@@ -1,7 +1,5 @@
 """Parses remote paths of the form ``[NAME:]PATH`` and expands the wildcards ``*`` and ``?``."""
 
-from __future__ import annotations
-
 import os
 import posixpath
 import re
@@ -282,5 +280,5 @@ def _matches(client: Client, part: str, is_last: bool, directory: str) -> list[s
 def _entries(client: Client, directory: str) -> Iterator[Entry]:
     try:
         yield from client.list(directory)
-    except (FileNotFound, NotADirectory):
+    except FileNotFound, NotADirectory:
         return

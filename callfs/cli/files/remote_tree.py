@@ -1,7 +1,5 @@
 """A directory tree on a server."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
@@ -163,7 +161,7 @@ class RemoteTree(Tree):
     def _look_up(self, path: str) -> Item | None:
         try:
             return self.stat(path)
-        except (FileNotFound, NotADirectory):
+        except FileNotFound, NotADirectory:
             return None
         except ApiError as error:
             if is_fatal(error):

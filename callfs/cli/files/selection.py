@@ -1,7 +1,5 @@
 """A bounded set of paths in a tree, which limits a run of the synchronizer to the entries that have changed."""
 
-from __future__ import annotations
-
 import unicodedata
 from bisect import bisect_right
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Has the server copy directories to new paths for ``callfs cp``, and reports the results."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """``callfs share``: creates, lists and revokes links to files and directories."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Copies one tree to another, for ``callfs get``, ``put``, ``sync`` and ``cp``."""
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from collections.abc import Callable, Sequence, Set
@@ -191,7 +189,7 @@ class Synchronizer:
             return partial(self._proceed, partial(self._copy, pair, is_new=False))
         try:
             target = None if is_new else self._target.stat(destination)
-        except (FileNotFound, FileNotFoundError):
+        except FileNotFound, FileNotFoundError:
             target = None
         pair = Pair(source, target, destination, inherited=inherited)
         return partial(self._proceed, self._start_walk(pair, keeps_mode=merge))
@@ -727,7 +725,7 @@ class Synchronizer:
             try:
                 if not self._options.dry_run:
                     self._target.remove(item)
-            except (FileNotFound, FileNotFoundError):
+            except FileNotFound, FileNotFoundError:
                 pass
             removed.add(item.path)
 

@@ -1,7 +1,5 @@
 """``callfs get`` and ``callfs put``: transfer files between this machine and a server."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

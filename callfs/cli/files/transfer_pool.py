@@ -1,7 +1,5 @@
 """Runs a command's transfers concurrently."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The interface of local and remote directory trees, and the walk that every recursive command uses."""
 
-from __future__ import annotations
-
 import heapq
 import itertools
 from abc import ABC, abstractmethod

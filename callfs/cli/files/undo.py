@@ -1,7 +1,5 @@
 """Tells the user how to undo a deletion, with commands that can be pasted into a shell."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Iterable, Sequence
 from datetime import timedelta

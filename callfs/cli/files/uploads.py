@@ -1,7 +1,5 @@
 """``callfs upload``: lists and deletes unfinished resumable and multipart uploads."""
 
-from __future__ import annotations
-
 import click
 
 from callfs.cli.files.common import F, json_option, local_time, print_json, utc_time

@@ -1,7 +1,5 @@
 """``callfs watch``: prints the changes at and below a path as they happen."""
 
-from __future__ import annotations
-
 import sys
 
 import click

@@ -1,7 +1,5 @@
 """Adoption of a new data directory as the replacement for a node's lost disk."""
 
-from __future__ import annotations
-
 import click
 
 from callfs.backends.localfs.identity import Identity

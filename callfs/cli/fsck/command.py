@@ -1,7 +1,5 @@
 """``callfs fsck``: verifies that the disk and bucket belong to the store, then checks metadata against content."""
 
-from __future__ import annotations
-
 import secrets
 import sys
 import time

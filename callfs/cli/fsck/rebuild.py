@@ -1,7 +1,5 @@
 """The modes of ``callfs fsck`` that recover metadata: ``--salvage``, ``--rebuild-metadata`` and their helpers."""
 
-from __future__ import annotations
-
 import sqlite3
 import sys
 from collections.abc import AsyncIterator, Sequence

@@ -5,8 +5,6 @@ A daemon cannot run without metadata. This server takes its place, with the same
 secret. Each method of :class:`callfs.offline.salvage.survey.NodeDisk` is one JSON request.
 """
 
-from __future__ import annotations
-
 import hmac
 import socket
 import ssl

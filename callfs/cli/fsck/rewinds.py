@@ -4,8 +4,6 @@ Handles a rewind since which no daemon has run.
 The blobs of the lost files would count as orphans otherwise, and new changes would hide the rewind from cursors.
 """
 
-from __future__ import annotations
-
 import secrets
 from contextlib import suppress
 from pathlib import Path

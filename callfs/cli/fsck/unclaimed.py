@@ -1,7 +1,5 @@
 """``callfs fsck --adopt-unclaimed`` and ``--discard-unclaimed``."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from functools import partial

@@ -6,8 +6,6 @@ with it shows which of them has changed, so a repeated import does not undo what
 have changed, the digest does not show who made a difference, so only additions on both sides can be merged.
 """
 
-from __future__ import annotations
-
 import hashlib
 from typing import NamedTuple
 

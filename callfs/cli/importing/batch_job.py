@@ -1,7 +1,5 @@
 """Imports one batch: creates its directories, copies the files that differ, and removes the moved ones."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterator
 from typing import NamedTuple

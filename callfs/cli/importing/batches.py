@@ -1,7 +1,5 @@
 """Walks a source depth-first and divides it into batches. Memory use depends only on the depth of the tree."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 

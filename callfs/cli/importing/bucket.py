@@ -7,8 +7,6 @@ An object's time comes from rclone's ``mtime`` metadata, or else from its upload
 the same ``mtime`` is compared by content. Compressed objects stay compressed.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

@@ -5,8 +5,6 @@ An import copies none of these, so they are notes and do not change the exit sta
 source has shown, and a check that fails is reported as such.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
 
@@ -102,7 +100,7 @@ def attempt(method: Callable[..., Response], **arguments: Any) -> Response | Fai
     except botocore.exceptions.ClientError as error:
         status = error.response.get("ResponseMetadata", {}).get("HTTPStatusCode")
         return Failure(status, error.response.get("Error", {}).get("Code") or f"status {status}")
-    except (botocore.exceptions.BotoCoreError, botocore.parsers.ResponseParserError, ValueError):
+    except botocore.exceptions.BotoCoreError, botocore.parsers.ResponseParserError, ValueError:
         return Failure(None, "no usable response")
 
 

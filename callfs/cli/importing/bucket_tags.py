@@ -7,8 +7,6 @@ tags, and other servers never send it.
 If the server refuses the tags of the first 20 objects and has shown no others, tags are omitted with only a note.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 

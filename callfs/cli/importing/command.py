@@ -1,7 +1,5 @@
 """``callfs import``: copies a directory, a bucket or another server into the running node."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

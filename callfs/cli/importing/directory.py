@@ -1,7 +1,5 @@
 """A directory or file on this machine, as a source. It is read with the permissions of this process."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import hashlib
@@ -134,7 +132,7 @@ class DirectorySource(Source):
             if not file_system_type(f"/proc/self/fd/{fd}").startswith(_NETWORK_FILE_SYSTEMS):
                 raise ContentChanged("another program has it open for writing") from None
             return False
-        except (OSError, AttributeError):  # the file belongs to another user, or the system has no leases
+        except OSError, AttributeError:  # the file belongs to another user, or the system has no leases
             return False
         return True
 

@@ -1,7 +1,5 @@
 """Runs an import: walks the source on this thread, and imports its batches on others."""
 
-from __future__ import annotations
-
 import resource
 import time
 from collections import deque

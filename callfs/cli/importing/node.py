@@ -1,7 +1,5 @@
 """The client for ``/v1/internal/import`` on the node of a configuration. It can be shared between threads."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import hashlib

@@ -1,7 +1,5 @@
 """Refuses the sources that belong to the node itself, because importing them would never end or destroy it."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Iterable

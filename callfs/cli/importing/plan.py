@@ -1,7 +1,5 @@
 """Decides what an import does with an entry, given the entry at its destination."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 

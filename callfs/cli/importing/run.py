@@ -1,7 +1,5 @@
 """The state that all threads of an import share: its parameters, its totals and its errors."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import threading

@@ -5,8 +5,6 @@ That server has no paging, entity tags or digests, and limits the depth of a rec
 therefore listed one by one, and every other feature is used only if a response shows it.
 """
 
-from __future__ import annotations
-
 import glob
 import hashlib
 import ssl
@@ -130,7 +128,7 @@ class ServerSource(Source):
             try:
                 page = msgspec.json.decode(body, type=_Page)
                 entries = list(_entries(page, path, relative))
-            except (msgspec.DecodeError, UnicodeDecodeError):
+            except msgspec.DecodeError, UnicodeDecodeError:
                 raise NotCallFS(f"{self._connections.url} did not send a CallFS directory listing") from None
             yield from entries
             if not page.next_cursor:

@@ -1,7 +1,5 @@
 """The interface of the trees that can be imported."""
 
-from __future__ import annotations
-
 import re
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator

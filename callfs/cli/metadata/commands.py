@@ -1,7 +1,5 @@
 """``callfs metadata``: exports the metadata of one store and imports it into another."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """``callfs redundancy``: checks that every file meets its target."""
 
-from __future__ import annotations
-
 import sys
 
 import click

@@ -1,7 +1,5 @@
 """Sends the same internal request to several nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``callfs rebalance``: shows and starts the moves that even out disk usage."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

@@ -1,7 +1,5 @@
 """Fetches the redundancy status from a daemon, and turns it into text."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

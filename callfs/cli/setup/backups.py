@@ -1,7 +1,5 @@
 """The backup directory: its handover to the service's user, and what the timer's rules will remove from it."""
 
-from __future__ import annotations
-
 import errno
 import os
 import pwd

@@ -1,7 +1,5 @@
 """Checks of the answers against this machine. Each raises :class:`WrongAnswer`, and changes nothing."""
 
-from __future__ import annotations
-
 import errno
 import http.client
 import ipaddress
@@ -112,7 +110,7 @@ def check_certificate(files: tuple[Path, Path], host: str, for_seconds: float = 
         raise WrongAnswer(f"the certificate in {files[0]} is not valid yet; check this machine's clock")
     try:
         (verify_certificate_ip_address if _is_address(host) else verify_certificate_hostname)(certificate, host)
-    except (VerificationError, CertificateError, ValueError):
+    except VerificationError, CertificateError, ValueError:
         raise WrongAnswer(
             f"the certificate in {files[0]} is not valid for {host}; use a certificate that lists that name"
         ) from None

@@ -1,7 +1,5 @@
 """``callfs setup``: its options, and the order of its work."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import signal

@@ -1,7 +1,5 @@
 """Opens the service's sandbox for data on a separate disk, and checks that the service can write there."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from callfs.cli.setup import systemd

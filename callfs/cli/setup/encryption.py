@@ -1,7 +1,5 @@
 """Provides the key file and its saved copy, and enables encryption. No key is ever replaced or deleted."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import shlex

@@ -4,8 +4,6 @@ Finds the node's ports that firewalld closes. It only asks, and never changes a 
 RHEL, Fedora and their relatives enable firewalld by default, and it closes ports 80 and 443.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess  # nosec B404
 from collections.abc import Iterator
@@ -93,5 +91,5 @@ def _ask(*options: str) -> str:
             timeout=_TIMEOUT_SECONDS,
             check=True,
         ).stdout.strip()
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return ""

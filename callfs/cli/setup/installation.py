@@ -1,7 +1,5 @@
 """The present state of the installed service, and the edit of its configuration file."""
 
-from __future__ import annotations
-
 import json
 import os
 import pwd

@@ -1,7 +1,5 @@
 """Examines the running node through its listener on this machine."""
 
-from __future__ import annotations
-
 import json
 import re
 import socket

@@ -4,8 +4,6 @@ Saves the administrator's login for the user who runs ``callfs setup``.
 The login verifies the node's public name but connects to its listener, so the key never leaves this machine.
 """
 
-from __future__ import annotations
-
 import os
 import pwd
 from collections.abc import Collection, Iterator, Mapping

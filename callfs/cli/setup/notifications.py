@@ -1,7 +1,5 @@
 """The questions about notifications. The URLs are secrets, so they come from files or from a hidden prompt."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The off-site repository in ``callfs setup``: its credentials, its creation, and a download from it."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import re
@@ -164,7 +162,7 @@ def _with_password(variables: dict[str, str]) -> dict[str, str]:
     if path := variables.pop(PASSWORD_FILE, None):
         try:
             variables[PASSWORD] = to_utf8(Path(path).read_bytes()).decode().strip()
-        except (OSError, UnicodeError, UnknownEncoding):
+        except OSError, UnicodeError, UnknownEncoding:
             raise WrongAnswer(f"{path}, which {PASSWORD_FILE} names, is not a readable text file") from None
     return variables
 

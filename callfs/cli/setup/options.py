@@ -1,7 +1,5 @@
 """The options of ``callfs setup``, and the combinations that it refuses."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, fields
 
 from callfs.cli.files.failures import UsageFailure

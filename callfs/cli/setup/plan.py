@@ -6,8 +6,6 @@ file is replaced atomically and the configuration last, so even a killed command
 other steps only add to a working node. A second run skips the steps that are done. A key file is never rolled back.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import stat
@@ -302,7 +300,7 @@ class Plan:
         (cert_file, key_file), owner = self._before.self_signed_files, (0, self._before.account.pw_gid)
         try:
             key = parse_key(key_file.read_text())  # with the same key, the two files match at every moment
-        except (FileNotFoundError, ValueError):
+        except FileNotFoundError, ValueError:
             self._replace(key_file, key_pem(key := generate_key()).encode(), 0o640, owner)
         certificate = self_signed_certificate(key, [self._answers.host], _SELF_SIGNED_DAYS)
         self._replace(cert_file, certificate_pem(certificate).encode(), 0o644, owner)

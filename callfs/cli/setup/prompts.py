@@ -1,7 +1,5 @@
 """Asks on the terminal, and keeps the typed answers as the defaults of the next attempt."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from contextlib import suppress

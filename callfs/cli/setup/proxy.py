@@ -1,7 +1,5 @@
 """The configuration of Caddy and nginx for a node behind them. The manual's page on HTTPS has the same."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from string import Template
 from urllib.parse import urlsplit

@@ -1,7 +1,5 @@
 """Collects the answers of ``callfs setup`` from its options, the terminal and the present state."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path

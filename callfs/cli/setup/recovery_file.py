@@ -1,7 +1,5 @@
 """The recovery file, which the owner keeps away from the server. See :mod:`callfs.offline.saved_settings`."""
 
-from __future__ import annotations
-
 import os
 import secrets
 from contextlib import suppress

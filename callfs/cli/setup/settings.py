@@ -1,7 +1,5 @@
 """Computes the settings and the history policy for the answers of ``callfs setup``, without I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from ipaddress import ip_network

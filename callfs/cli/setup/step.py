@@ -1,7 +1,5 @@
 """The unit of the plans of ``callfs setup``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The closing lines of ``callfs setup``: where the server is, and what its owner must keep."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 from urllib.parse import urlsplit

@@ -1,7 +1,5 @@
 """Reads and controls the systemd units of CallFS."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess  # nosec B404
@@ -102,7 +100,7 @@ def is_installed(name: str) -> bool:
 def _properties(name: str) -> list[tuple[str, str]]:
     try:
         lines = systemctl("show", f"--property={_PROPERTIES}", name).splitlines()
-    except (CommandFailed, FileNotFoundError):
+    except CommandFailed, FileNotFoundError:
         lines = []
     properties = [line.partition("=")[::2] for line in lines]
     if "LoadState" not in dict(properties):  # in a chroot, systemctl succeeds without doing anything

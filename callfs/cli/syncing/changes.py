@@ -8,8 +8,6 @@ work along that is pending or that a later read has not confirmed, and that work
 Repeating a move only saves the transfer. If it is impossible, both paths are compared with all their descendants.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """``callfs sync``: makes a directory match another, once or continuously."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager

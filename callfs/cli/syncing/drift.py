@@ -1,7 +1,5 @@
 """Finds the changes that others make to a target on a server, such as a rollback, through the target's own feed."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 

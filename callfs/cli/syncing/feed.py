@@ -1,7 +1,5 @@
 """The source's change feed, and the check that the source is still the store that the target was copied from."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from callfs.cli.files.excludes import Excludes

@@ -1,7 +1,5 @@
 """The loop of ``callfs sync --watch``: it reads changes, compares their paths in batches, and retries failures."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import time

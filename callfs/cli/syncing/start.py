@@ -1,7 +1,5 @@
 """The checks before a sync from a server changes anything, and the start of ``--watch``."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from dataclasses import replace
@@ -36,7 +34,7 @@ class SourceCheck:
             self._saved = self._store.load()
         except AuthenticationFailed:
             raise
-        except (NotFound, PermissionError):  # an older server, or a key that only appends
+        except NotFound, PermissionError:  # an older server, or a key that only appends
             pass
         if self._saved is not None and (task.options.delete or self._saved.source == self._feed.name[:_MAX_NAME]):
             _check_source(self._feed, self._saved)

@@ -1,7 +1,5 @@
 """Saves the progress of a sync: on the target server, or in a file for a local target."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os
@@ -64,7 +62,7 @@ class RemoteStore:
         """See :meth:`StateStore.load`."""
         try:
             return self._client.sync_state(self._path)
-        except (FileNotFound, NotADirectory):
+        except FileNotFound, NotADirectory:
             return None
 
     def save(self, state: SyncState, *, take_over: bool = False) -> None:
@@ -96,7 +94,7 @@ class LocalStore:
         """See :meth:`StateStore.load`."""
         try:
             return SyncState(**json.loads(self._path.read_bytes()))
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
         except (ValueError, TypeError) as error:
             raise UsageFailure(f"{self._path} is damaged; run this command once with --forget") from error

@@ -1,7 +1,5 @@
 """The two trees of a sync, and one run of the synchronizer on them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """The requests and system calls of each operation. Any thread may perform one, so they do not use the state."""
 
-from __future__ import annotations
-
 import errno
 from typing import NamedTuple
 

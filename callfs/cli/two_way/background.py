@@ -1,7 +1,5 @@
 """The large transfers of ``--watch``. They outlast a pass, so that later small changes overtake them."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain

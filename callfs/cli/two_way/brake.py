@@ -15,8 +15,6 @@ The brake maintains these settings of the state:
 ===============  ==================================================================================
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from functools import partial

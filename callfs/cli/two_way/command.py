@@ -1,7 +1,5 @@
 """Runs ``callfs sync --two-way``."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

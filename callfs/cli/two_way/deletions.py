@@ -1,7 +1,5 @@
 """Puts off the deletions on the server whose files may only have been renamed or are being saved."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from callfs.cli.files.trees import lineage

@@ -1,7 +1,5 @@
 """Opens a local directory for a sync: its lock, its state, and the checks that it is the expected one."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import sys

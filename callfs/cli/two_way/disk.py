@@ -1,7 +1,5 @@
 """The system calls of a sync on its local directory. No symlink below the root is followed."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import fcntl
@@ -70,7 +68,7 @@ class Disk:
     def _identify(self) -> tuple[int, int] | None:
         try:
             status = os.lstat(self.locate(STATE))
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
         return status.st_dev, status.st_ino
 
@@ -147,7 +145,7 @@ class Disk:
         try:
             with self._tree.open_parent(path) as (directory, name):
                 return self._entry(os.stat(name, dir_fd=directory, follow_symlinks=not path))
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
 
     def _entry(self, status: os.stat_result) -> LocalEntry:

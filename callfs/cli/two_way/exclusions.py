@@ -1,7 +1,5 @@
 """The names that a sync ignores on both sides."""
 
-from __future__ import annotations
-
 import re
 
 from callfs.cli.files.excludes import Excludes

@@ -1,7 +1,5 @@
 """Performs operations concurrently, in batches that are recorded first."""
 
-from __future__ import annotations
-
 import errno
 import threading
 from bisect import bisect

@@ -1,7 +1,5 @@
 """The conditions in which a sync stops, because going on would need a guess."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import NamedTuple
 

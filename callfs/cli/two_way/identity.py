@@ -4,8 +4,6 @@ Tells a local entry from a later one with the same inode number, which ext4 and 
 The *identity* is a hash of the number with the inode's generation or, failing that, its birth time.
 """
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import hashlib

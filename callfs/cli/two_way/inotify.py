@@ -1,7 +1,5 @@
 """Learns from Linux which local entries have changed, so that a scan need not read the others."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

@@ -6,8 +6,6 @@ the server counts only once the feed or a listing shows it, so that the base nev
 outcome is unclear, the agreement on the path is voided, which at worst causes a conflict copy.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Container, Iterable, Mapping
 from typing import TypeVar
@@ -306,7 +304,7 @@ class Journal:
         """Return a local entry with its identity, but without its digest."""
         try:
             entry = self._disk.status(path)
-        except (OSError, Skipped):
+        except OSError, Skipped:
             return NO_LOCAL
         return NO_LOCAL if entry is None else entry._replace(identity=self._disk.identify(path, entry))
 
@@ -316,7 +314,7 @@ class Journal:
             if entry is None:
                 return ABSENT
             return DIRECTORY if entry.digest == DIRECTORY else self._disk.digest(path)
-        except (OSError, Skipped):
+        except OSError, Skipped:
             return UNMEASURED
 
 

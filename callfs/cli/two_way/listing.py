@@ -6,8 +6,6 @@ paged listing, and because the cursor must cover all that was fetched: a restore
 the server refuse the cursor.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 
 from callfs.cli.files.failures import ends_batch

@@ -8,8 +8,6 @@ The locks of a local directory. All are ``flock`` locks, so they end with their 
 =================  =========================================================================================
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import time

@@ -1,7 +1,5 @@
 """Keeps the status of a sync current, and notifies its user. Its threads also work while a pass is stuck."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence

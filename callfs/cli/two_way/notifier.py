@@ -1,7 +1,5 @@
 """Runs the command of ``--notify``."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

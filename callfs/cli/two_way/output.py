@@ -1,7 +1,5 @@
 """Prints what a sync does, and what it leaves out."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial

@@ -5,8 +5,6 @@ A local copy cannot stay private, because editors discard modes when they save o
 withheld if it is private in a directory that other people can read.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable, Mapping
 from functools import partial

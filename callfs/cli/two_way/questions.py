@@ -1,7 +1,5 @@
 """The messages about mass changes."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import NamedTuple
 

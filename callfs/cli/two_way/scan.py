@@ -1,7 +1,5 @@
 """Reads the local tree. An entry that cannot be read is unknown, and never taken for deleted."""
 
-from __future__ import annotations
-
 import math
 import sys
 import time
@@ -53,7 +51,7 @@ class Scan:
                 (entry := self.disk.status(path)) is not None and entry.ctime == ctime
                 for path, ctime in self.directories.items()
             )
-        except (OSError, Skipped):
+        except OSError, Skipped:
             return False
 
 
@@ -156,7 +154,7 @@ class _Walk:
         for directory in sorted(names):
             try:
                 subdirectories = self._read(directory, names[directory])
-            except (OSError, Skipped):
+            except OSError, Skipped:
                 return False
             self._read_trees(subdirectories)
         self._remove_unseen(filter(roots.covers, entries) if has_trees else changed & entries.keys())

@@ -1,7 +1,5 @@
 """The requests of a sync. Paths are relative to its directory on the server."""
 
-from __future__ import annotations
-
 import hashlib
 import sys
 from collections.abc import Iterator
@@ -128,7 +126,7 @@ class Server:
         try:
             with self._about(path, is_lookup=True):
                 return self._convert(self.client.stat(self.locate(path)))
-        except (FileNotFound, NotADirectory):
+        except FileNotFound, NotADirectory:
             return None
         except CallFSError as error:
             if is_fatal(error):
@@ -144,7 +142,7 @@ class Server:
             with self._about(path, is_lookup=True) if path else nullcontext():
                 for entry in self.client.list(self.locate(path), recursive=recursive, details=True):
                     yield self.relative(entry.path), self._convert(entry)
-        except (FileNotFound, NotADirectory, PermissionDenied):
+        except FileNotFound, NotADirectory, PermissionDenied:
             self.check_root()
 
     def _convert(self, entry: Entry) -> RemoteEntry:
@@ -159,7 +157,7 @@ class Server:
         try:
             with self._about(directory, is_lookup=True):
                 access = self.client.access(self.locate(directory))
-        except (FileNotFound, NotADirectory, PermissionDenied):
+        except FileNotFound, NotADirectory, PermissionDenied:
             return None
         own = f"user:{access.user}"
         return (

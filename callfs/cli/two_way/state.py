@@ -5,8 +5,6 @@ After an exception the tables may be ahead of the database, so the next pass mus
 """
 # ruff: noqa: S608 - the names of tables and columns are constants
 
-from __future__ import annotations
-
 import sqlite3
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping

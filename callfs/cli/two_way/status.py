@@ -1,7 +1,5 @@
 """The file in which a sync says how it is doing, and ``callfs sync --status``, which prints it."""
 
-from __future__ import annotations
-
 import json
 import os
 import time

@@ -5,8 +5,6 @@ A file stays for 30 days. It is dropped earlier only if its row in :attr:`State.
 had its content and that it is not pinned. A file without a row, as after a crash, therefore stays.
 """
 
-from __future__ import annotations
-
 import errno
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable
@@ -129,7 +127,7 @@ class Trash:
             if entry is None or (entry.inode, entry.size, entry.mtime) != (row.inode, row.size, row.mtime):
                 return 0
             disk.unlink(location)
-        except (OSError, Skipped):  # it stays until its day expires
+        except OSError, Skipped:  # it stays until its day expires
             return 0
         with suppress(OSError):
             for directory in _directories_above(location):
@@ -163,7 +161,7 @@ def move_to_trash(disk: Disk, source: str, path: str, now: float) -> str:
     while True:
         try:
             move_with_parents(disk, source, target)
-        except (FileExistsError, NotADirectoryError):
+        except FileExistsError, NotADirectoryError:
             pass
         except OSError as error:
             if target != first or error.errno != errno.ENAMETOOLONG:

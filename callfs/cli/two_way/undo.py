@@ -1,7 +1,5 @@
 """Asks the server's history what it keeps, and which rollbacks undo the changes that a sync has sent."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """The loop of ``--watch``: a pass after each change on either side."""
 
-from __future__ import annotations
-
 import math
 import sys
 import threading
@@ -87,7 +85,7 @@ class Watch:
                 self._run_passes()
             except calls.Canceled:
                 return
-            except (Halt, AuthenticationFailed, BrokenPipeError):
+            except Halt, AuthenticationFailed, BrokenPipeError:
                 raise
             except (CallFSError, OSError) as error:
                 self._monitor.failed(error)

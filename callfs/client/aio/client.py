@@ -1,7 +1,5 @@
 """A client for asyncio."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Callable
 from functools import partial

@@ -1,8 +1,7 @@
 """Gives :class:`~callfs.client.AsyncClient` each method of the blocking client. The types are in the stub file."""
 
-from __future__ import annotations
-
 import inspect
+from annotationlib import Format
 from collections.abc import Callable, Iterator
 from functools import wraps
 from typing import Any
@@ -18,7 +17,7 @@ class AsyncMethods:
 
 
 def _derive(name: str, method: Callable[..., Any]) -> Callable[..., Any]:
-    signature = inspect.signature(method)
+    signature = inspect.signature(method, annotation_format=Format.STRING)
 
     def direct(self: Any, *arguments: Any, **options: Any) -> Any:
         return getattr(self._client, name)(*arguments, **options)

@@ -1,7 +1,5 @@
 """The asynchronous forms of listings, downloads, the change feed and the content of uploads."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import io

@@ -1,7 +1,5 @@
 """Runs a blocking call in a thread, cancels it with its task, and lets it call back into that task."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import sys

@@ -11,8 +11,6 @@ That includes a bad checksum, and a bad frame that SQLite would mistake for the 
 node that continued with a damaged log could vote twice or lose acknowledged entries.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import sqlite3

@@ -10,8 +10,6 @@ The old and new clusters have different IDs, so the handshake refuses connection
 vote, lead or overwrite anything in the new cluster until its directory has been emptied and it has joined again.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from dataclasses import dataclass
 from pathlib import Path

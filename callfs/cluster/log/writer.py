@@ -8,8 +8,6 @@ A failed commit is retried only if the disk is full. After a failed fsync the co
 the next fsync may falsely report success.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Receives snapshots from the leader, chunk by chunk, and installs them."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import hashlib

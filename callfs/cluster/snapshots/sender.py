@@ -1,7 +1,5 @@
 """Sends snapshots to peers that are too far behind to catch up from the log."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from typing import Protocol

@@ -16,8 +16,6 @@ Name                    Matches
 The common name is ignored (RFC 9525, section 2). Wildcards never match, because they would match every node.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -52,7 +50,7 @@ class SubjectAltNames:
         """Extract the names from a certificate. The result is empty if they are missing or malformed."""
         try:
             names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-        except (x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType, ValueError):
+        except x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType, ValueError:
             return cls()
         addresses = names.get_values_for_type(x509.IPAddress)
         return cls(

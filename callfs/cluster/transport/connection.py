@@ -5,8 +5,6 @@ The dialer sends messages and requests. The acceptor sends the responses on the 
 an unresponsive peer within ``idle_seconds``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Protocol
 

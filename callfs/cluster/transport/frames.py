@@ -6,8 +6,6 @@ An oversized frame is rejected as soon as its length is known, before its body i
 After the handshake, each frame is one of the types below. Raft messages are carried in them as opaque bytes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgspec
@@ -128,5 +126,5 @@ def decode(body: bytes) -> Frame:
     """
     try:
         return _DECODER.decode(body)
-    except (msgspec.DecodeError, msgspec.ValidationError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, msgspec.ValidationError, UnicodeDecodeError, RecursionError:
         raise MalformedFrame("malformed frame") from None

@@ -20,8 +20,6 @@ If several secrets are configured, all are accepted. The dialer uses the first, 
 the dialer used. A secret can therefore be rotated one node at a time.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from collections.abc import Callable, Sequence
@@ -106,7 +104,7 @@ class HandshakeRefused(Exception):
 def _decode(body: bytes) -> Hello | Challenge | Proof | Refusal:
     try:
         message: Hello | Challenge | Proof | Refusal = _DECODER.decode(body)
-    except (msgspec.DecodeError, msgspec.ValidationError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, msgspec.ValidationError, UnicodeDecodeError, RecursionError:
         raise HandshakeRefused("malformed") from None
     return message
 

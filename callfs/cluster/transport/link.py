@@ -1,7 +1,5 @@
 """The link to one peer: a connection that reconnects automatically, and its queue of outgoing frames."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Protocol

@@ -1,7 +1,5 @@
 """The queue of frames for a slow peer, limited by count and total size."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from callfs.cluster.transport.frames import Message, RequestFrame

@@ -4,8 +4,6 @@ Mutual TLS between Raft peers.
 Both sides present a certificate from the same CA. The names in it are checked during the Raft handshake.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from datetime import datetime

@@ -1,7 +1,5 @@
 """The TCP connections between this node and all its peers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
@@ -171,7 +169,7 @@ class PeerTransport:
             return await with_timeout(
                 found, timeout_seconds, self._reactor, lambda: RequestNotSent("no response from that address")
             )
-        except (CancelledError, HandshakeRefused, RequestNotSent):
+        except CancelledError, HandshakeRefused, RequestNotSent:
             raise
         except Exception as error:
             raise RequestNotSent(f"no response from that address: {error}") from error

@@ -1,7 +1,5 @@
 """The step that builds a node's metadata store, backends, locks and clients for other nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The step that builds a node's verification of credentials, its rate limits and its sign-in."""
 
-from __future__ import annotations
-
 import secrets
 import time
 from dataclasses import dataclass

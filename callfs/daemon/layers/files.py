@@ -1,7 +1,5 @@
 """The step that builds a node's file system."""
 
-from __future__ import annotations
-
 import secrets
 import time
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The step that builds a node's background jobs."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from callfs.backends.peer.forwarding import PeerRequestForwarder

@@ -1,7 +1,5 @@
 """The last step of building a node: the front ends of its protocols, and their listeners."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial

@@ -1,7 +1,5 @@
 """The steps that build the read cache: its part in every process, and its keeper among the jobs."""
 
-from __future__ import annotations
-
 import os
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The resources whose routes a node serves. A request goes to the first route that matches."""
 
-from __future__ import annotations
-
 import secrets
 import time
 from collections.abc import Awaitable, Callable

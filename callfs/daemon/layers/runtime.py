@@ -1,7 +1,5 @@
 """The first step of building a node: the building blocks that all layers use."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

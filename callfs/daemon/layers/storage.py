@@ -1,7 +1,5 @@
 """The step that builds the context in which a node's jobs place and verify content."""
 
-from __future__ import annotations
-
 from callfs.config.schema import Config
 from callfs.daemon.layers.adapters import Adapters
 from callfs.daemon.layers.runtime import Runtime

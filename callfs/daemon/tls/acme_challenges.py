@@ -1,7 +1,5 @@
 """The front end of ``server.acme_listen_addr``, which answers ACME challenges and redirects everything else."""
 
-from __future__ import annotations
-
 from string import punctuation
 from urllib.parse import quote, urlsplit
 

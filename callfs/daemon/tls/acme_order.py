@@ -5,8 +5,6 @@ time of its renewal (RFC 9773).
 Everything in this module blocks. Its imports are slow, so it is imported only when a request is due.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import MutableMapping
 from contextlib import closing, suppress
@@ -97,7 +95,7 @@ class _Network(client.ClientNetwork):
         if self.replaces is not None and isinstance(payload, messages.NewOrder):
             try:
                 return self._post(url, _Replacement(**payload, replaces=self.replaces), *args, **kwargs)
-            except (messages.Error, errors.ClientError):
+            except messages.Error, errors.ClientError:
                 # The CA refuses if an interrupted order has replaced the certificate, or if the account is new.
                 if self.last is None or self.last.status_code not in (400, 403, 404, 409):
                     raise
@@ -150,7 +148,7 @@ def renewal_window(server: ServerConfig, certificate_id: str) -> tuple[tuple[flo
         if not response.ok:
             return None, delay_seconds
         window = msgspec.json.decode(response.content, type=_Suggestion).suggested_window
-    except (ValueError, LookupError, TypeError, AttributeError, msgspec.MsgspecError):
+    except ValueError, LookupError, TypeError, AttributeError, msgspec.MsgspecError:
         return None, None
     except OSError:
         return None, _OUTAGE_SECONDS

@@ -8,8 +8,6 @@ Whatever the CA advises, renewal starts within five sixths of the lifetime. The 
 from two minutes to 12 hours, or less for a short-lived certificate, and outlasts a restart.
 """
 
-from __future__ import annotations
-
 import secrets
 import time
 from collections.abc import Awaitable, Callable
@@ -265,7 +263,7 @@ def _account_key(path: Path) -> bytes:
     """Return the key of the account at the CA. A missing or damaged key is replaced, which costs nothing."""
     try:
         load_pem_private_key(key := path.read_bytes(), None)
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         replace_durably(path, key := new_key())
     return key
 

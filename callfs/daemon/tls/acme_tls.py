@@ -6,8 +6,6 @@ until the CA has issued the first. Local commands always get it, by asking for :
 also work during a renewal, with a wrong clock, and after the issued certificate has expired.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path

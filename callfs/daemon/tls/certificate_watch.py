@@ -1,7 +1,5 @@
 """Early warnings about the expiry of certificates that this node depends on."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Management of a node's certificates: loading at startup and on SIGHUP, and expiry warnings."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Loading of the server certificate and key, and creation of the TLS state for each connection."""
 
-from __future__ import annotations
-
 import re
 import stat
 from collections.abc import Sequence

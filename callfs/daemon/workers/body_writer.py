@@ -5,8 +5,6 @@ The main process sends one write instruction per chunk. It waits for the reply e
 canceled, which guarantees that only one process writes to a file at a time.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import AsyncIterator
 from typing import Any

@@ -6,8 +6,6 @@ workers when the bucket may be used and when S3 becomes unavailable. The first p
 the main process.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

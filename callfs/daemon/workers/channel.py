@@ -4,8 +4,6 @@ Bidirectional RPC between the main process and a worker over a UNIX socket.
 AMP is not used because it limits values to 64 KiB, and ``Int32StringReceiver`` is slow for large frames.
 """
 
-from __future__ import annotations
-
 import pickle  # nosec B403
 import socket
 import struct

@@ -1,7 +1,5 @@
 """Tells whether a new TLS connection will use HTTP/2, without reading from it. It can then still be passed on."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 from typing import Any

@@ -8,8 +8,6 @@ Commands have the encoding of the Raft log. The main process's reactor reads the
 while the writer is stuck on the disk.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 import threading

@@ -1,7 +1,5 @@
 """Handoff of connections from the process that accepts them to the worker that serves them."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections.abc import Callable, Iterator

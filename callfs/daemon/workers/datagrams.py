@@ -8,8 +8,6 @@ The port stays open for a replacement worker. The replacement cannot send a stat
 to its predecessor's clients, because aioquic generates the reset tokens randomly.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 from functools import partial

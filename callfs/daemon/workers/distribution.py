@@ -1,7 +1,5 @@
 """Least-connections load balancing across the workers. It runs in the main process."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from itertools import count

@@ -20,8 +20,6 @@ it changes a reference count. The workers of a spawned server need more memory, 
 with the main process.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

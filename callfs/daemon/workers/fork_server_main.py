@@ -7,8 +7,6 @@ workers' modules at once. For a server that starts idle, it is the descriptor of
 The imports of this module are most of an idle server's memory, so it avoids large ones such as ``typing``.
 """
 
-from __future__ import annotations
-
 import ctypes
 import importlib
 import marshal

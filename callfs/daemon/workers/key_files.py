@@ -5,8 +5,6 @@ A worker can start months later. By then the files may be unreadable, half repla
 meant for the next reload or restart.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress

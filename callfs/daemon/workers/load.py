@@ -4,8 +4,6 @@ The rules that decide when a node with ``server.workers: auto`` needs its worker
 Passing a connection to a worker costs more than a short request, so the main process serves a light load itself.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 SAMPLE_SECONDS = 0.05

@@ -1,7 +1,5 @@
 """Handlers for calls from workers to the main process, which owns the node's singleton components."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from functools import partial

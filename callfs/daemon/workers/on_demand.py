@@ -18,8 +18,6 @@ the distribution of a fixed pool. Meanwhile the connection is *held*: the main p
 it after all if no worker comes.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress

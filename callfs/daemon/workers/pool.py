@@ -1,7 +1,5 @@
 """The worker pool, which runs in the main process and starts, replaces and stops the workers."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress

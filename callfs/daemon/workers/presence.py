@@ -5,8 +5,6 @@ The request waits in the main process's queues, but only the worker can see its 
 reports a close. The main process reports a long wait, so that the worker also looks for a close after the body.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """Rate limits that are counted in memory shared by all processes of a node."""
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import mmap

@@ -6,8 +6,6 @@ chunk by chunk: the request body by the main process, and the response body by t
 back-pressure, and a body that is not needed is never sent.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from functools import partial
 from itertools import count

@@ -4,8 +4,6 @@ Sharing of the metadata store and the locks among a node's processes.
 Each process is a client of a PostgreSQL or Redis store. The main process owns the Raft member and the locks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any

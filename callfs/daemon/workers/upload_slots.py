@@ -1,7 +1,5 @@
 """Gives a node's workers access to the upload slots of its main process; see :mod:`callfs.storage.upload_slots`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """The worker process, which serves a node's clients and leaves the singleton components to the main process."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import socket

@@ -1,7 +1,5 @@
 """The cryptography of the second factor: TOTP (RFC 6238), the encryption of its secret, and recovery codes."""
 
-from __future__ import annotations
-
 import base64
 import hmac
 import re

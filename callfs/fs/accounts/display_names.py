@@ -1,7 +1,5 @@
 """Display names: labels for people. They are not unique, and never identify a user in a request."""
 
-from __future__ import annotations
-
 import re
 import unicodedata
 

@@ -1,7 +1,5 @@
 """Creates, lists and removes groups, and changes their members."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace

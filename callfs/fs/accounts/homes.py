@@ -1,7 +1,5 @@
 """The home directories of stored users."""
 
-from __future__ import annotations
-
 from callfs.account_rules import HOMES as HOMES
 from callfs.errors import CallFSError, Conflict
 from callfs.fs.context import FileContext

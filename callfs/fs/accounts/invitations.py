@@ -4,8 +4,6 @@ Invitations: single-use tokens with which a user chooses a password.
 A token is the user's name, a dot and a random secret. The user's record holds only its SHA-256.
 """
 
-from __future__ import annotations
-
 import hmac
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Creates, lists, rotates and revokes stored keys and sessions."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ The time is a field of the key's record, and changes by compare-and-set. All pro
 at most once an hour, and never recreate a revoked key. Cached keys stay valid, because no permission depends on it.
 """
 
-from __future__ import annotations
-
 import math
 from contextlib import suppress
 

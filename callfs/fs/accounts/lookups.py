@@ -1,7 +1,5 @@
 """Limits the load that unknown keys put on the metadata store."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Warns about the files and grants that stay with a name, and that a later user or group of that name inherits."""
 
-from __future__ import annotations
-
 from callfs import paths
 from callfs.account_rules import HOMES
 from callfs.fs.context import FileContext

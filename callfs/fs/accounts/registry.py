@@ -1,7 +1,5 @@
 """Adds, lists, changes and removes users. Any node can do this."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 

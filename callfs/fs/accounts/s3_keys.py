@@ -5,8 +5,6 @@ Verifying a signature takes the secret itself. The secret is therefore derived f
 key's ID, and the metadata store holds only its digest.
 """
 
-from __future__ import annotations
-
 import hmac
 import re
 

@@ -5,8 +5,6 @@ The verdict on a code is committed to the user's record with a compare-and-set b
 therefore accepted once, and every wrong one is counted, however many nodes and requests try at the same time.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 

@@ -1,7 +1,5 @@
 """Lists, ends and renews a user's sessions. :meth:`callfs.fs.accounts.keys.Keys.create_session` creates them."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from callfs.errors import AuthenticationFailed, NotFound, PermissionDenied

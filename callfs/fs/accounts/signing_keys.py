@@ -5,8 +5,6 @@ Verifying a token takes the key itself. Like the secret of an S3 key, it is ther
 ``auth.key_secret`` and the key's ID, and the metadata store holds only its digest.
 """
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import AsyncIterator, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Commits changes to accounts, so that every process honors a change once it is acknowledged."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from contextvars import ContextVar

@@ -9,8 +9,6 @@ A directory is a key if it is explicit and readable, or if the listing shows not
 entry is listed without the digests of its content. Anonymous clients see only readable entries.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 from callfs import paths
@@ -158,7 +156,7 @@ class KeyCursor:
         after, depth = f"{self._bucket_path}/{self._walked}", 0 if self._is_shallow else None
         try:
             page = await list_page(self._context, self._principal, directory, True, depth, after, self._read_size)
-        except (FileNotFound, NotADirectory):  # removed since the listing began
+        except FileNotFound, NotADirectory:  # removed since the listing began
             self._directory = None
             return
         self._read_size = min(4 * self._read_size, _MAX_READ)

@@ -1,7 +1,5 @@
 """The lifecycle rules of buckets: what they match, when they are due, and how they are stored."""
 
-from __future__ import annotations
-
 import math
 import zlib
 from collections.abc import Sequence

@@ -8,8 +8,6 @@ Parts are stored as whole copies. One command publishes the file and removes the
 the upload ID, so a repeated request finds its result.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Pages of S3 listings: a marker, a limit, and the grouping of keys into common prefixes."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Generic, Protocol, TypeVar
 

@@ -1,7 +1,5 @@
 """The writes of a multipart upload: that of a part, and that of the joined parts."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import aclosing, closing
 from dataclasses import dataclass
@@ -190,7 +188,7 @@ async def read_parts(
     context: FileContext,
     parts: Sequence[Inode],
     chunks_of: Callable[[OpenFile], AsyncIterator[bytes]] = OpenFile.chunks,
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Yield the content of parts. Raises the errors of :func:`publish_joined`."""
     for part in parts:
         try:
@@ -198,7 +196,7 @@ async def read_parts(
             with closing(opened.reader):
                 async for chunk in chunks_of(opened):
                     yield chunk
-        except (ContentLost, BlobDamaged):
+        except ContentLost, BlobDamaged:
             raise _invalid_part(part, "is lost; upload it again") from None
         except PeerUnavailable:
             raise PeerUnavailable(f"part {part_number(part)} is temporarily unavailable") from None

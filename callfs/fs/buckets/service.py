@@ -1,7 +1,5 @@
 """Buckets, their settings, directory markers, and deletes that prune directories."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import AsyncIterator, Coroutine, Sequence
 from contextlib import suppress

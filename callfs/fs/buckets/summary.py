@@ -1,7 +1,5 @@
 """The S3 state that affects a path, for its policy and its usage."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The versions of a bucket in S3's order: the merge of its current keys with its version records."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from functools import partial

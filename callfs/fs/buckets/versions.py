@@ -1,7 +1,5 @@
 """The operations on the versions of objects; see :mod:`callfs.metadata.buckets.versioning`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

@@ -13,8 +13,6 @@ The records are ``job/epoch/<number>``. Each takes about 70 bytes, and none is e
 An export has the last 1,000 epochs in its position instead; see :mod:`callfs.fs.changes.position`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Reads pages of changes, and waits for the next change."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ Entries do not record the grants of their ancestors, but every change of a direc
 The subjects at a position are therefore those before the next such entry, or else the current ones.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Collection
 from contextlib import suppress

@@ -9,8 +9,6 @@ each export replaces that record with the store's present position. The numbers 
 across imports, so they can exceed those in cursors.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
@@ -153,7 +151,7 @@ async def read_position(store: IMetadataStore, earlier: Iterable[Position] = ())
     """
     try:
         return await _read_position(store, earlier)
-    except (CallFSError, msgspec.DecodeError):
+    except CallFSError, msgspec.DecodeError:
         return Position()
 
 

@@ -6,8 +6,6 @@ an entry that affects a whole tree is compared with every watched path. A waiter
 tail's cursor when it times out, so it never has to read those entries itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from twisted.internet.defer import CancelledError, Deferred, succeed

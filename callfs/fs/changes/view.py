@@ -13,8 +13,6 @@ still on the path. A restricted user needs such a grant. A later grant does not 
 The subjects of a directory's grants also see its own state. A group's grants count from when the reader joined it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
 from dataclasses import dataclass
 from typing import Any

@@ -6,8 +6,6 @@ report it. A record that is no longer saved belongs to a process that has died. 
 The record outlives the copy, so that the user learns of a failure even if they were not watching.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Literal

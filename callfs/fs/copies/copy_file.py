@@ -1,7 +1,5 @@
 """Server-side file copies, done by the bucket or the kernel if possible, and otherwise by streaming the content."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import aclosing, closing
 from typing import Protocol
@@ -194,7 +192,7 @@ async def _copy_natively(context: FileContext, inode: Inode, locations: Collecti
         return None  # a message is bound to its blob ID
     try:
         result = await ICopyingBackend(backend).copy(blob.id, copy.id)
-    except (BlobMissing, InternalError, PeerUnavailable):  # a bucket that cannot copy may accept the content
+    except BlobMissing, InternalError, PeerUnavailable:  # a bucket that cannot copy may accept the content
         return None
     if result.size == copy.size:
         return copy

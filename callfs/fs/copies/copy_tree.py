@@ -5,8 +5,6 @@ Every copy has the mode of its original. If it would otherwise gain readers, onl
 that one change of mode can share the whole tree later.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, suppress

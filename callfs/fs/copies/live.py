@@ -1,7 +1,5 @@
 """Copies of live files and directories, which may replace their destination."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """The result of a copy so far: what it has written, skipped and made private."""
 
-from __future__ import annotations
-
 import msgspec
 
 from callfs.errors import CallFSError

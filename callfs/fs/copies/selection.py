@@ -1,7 +1,5 @@
 """Copies entries that a user has selected into a directory. An entry that cannot be copied is skipped and named."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Temporary directories in which copies are assembled. A failed copy is removed with its directory."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress

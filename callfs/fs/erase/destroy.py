@@ -5,8 +5,6 @@ Each step is an ordinary command that checks permissions and retention again. Th
 after an interruption: the history below a directory is found through that directory, which therefore goes last.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """Finds what erasing a path destroys, and refuses the operation unless all of that may be destroyed."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import aclosing
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The log events about a session's ``chmod``, which may be deliberate or may only copy a local mode."""
 
-from __future__ import annotations
-
 from twisted.logger import Logger
 
 from callfs.sharing import is_private

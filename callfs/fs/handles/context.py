@@ -1,7 +1,5 @@
 """The dependencies of a session's open files, and the attributes that it sees."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass

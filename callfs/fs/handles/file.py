@@ -8,8 +8,6 @@ A change that fails makes the file unusable, so that closing it cannot publish c
 changes then go to the trash, as do those of a file that is never closed.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress

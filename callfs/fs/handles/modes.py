@@ -6,8 +6,6 @@ therefore gets the default mode, unless the session appears to be copying or sav
 That guess is frozen: never extend it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

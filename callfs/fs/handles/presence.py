@@ -5,8 +5,6 @@ A session handles the requests that have arrived even after its client has left.
 can reconnect and write the same file again before the rest are handled.
 """
 
-from __future__ import annotations
-
 from callfs.errors import ServerBusy
 from callfs.fs.context import FileContext
 from callfs.fs.write.ordering import Departure, id_of, is_superseded

@@ -1,7 +1,5 @@
 """Checks that the user of an open file may still read it, and does not edit outdated content."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

@@ -6,8 +6,6 @@ interrupted upload. The open instead takes a record by compare-and-set, and only
 missing. Its holder publishes the file before it releases the record, so a rival always meets one of the two.
 """
 
-from __future__ import annotations
-
 import hashlib
 from contextlib import suppress
 

@@ -5,8 +5,6 @@ Each user has a record of their latest replacements. It is written during a roll
 afterward too, because the upgrade itself interrupts uploads.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from callfs.errors import CallFSError, Conflict

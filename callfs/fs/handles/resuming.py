@@ -12,8 +12,6 @@ The programs on a mount do not resume. They skip a file that exists, do not open
 learn of a failed write. A mount therefore sees no new file and no size of 0, and cannot open the file to append.
 """
 
-from __future__ import annotations
-
 import hashlib
 from contextlib import closing, suppress
 from dataclasses import dataclass

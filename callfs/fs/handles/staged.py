@@ -1,7 +1,5 @@
 """The content of an open file: a stored version, and the blocks that differ from it."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import suppress
 
@@ -35,7 +33,7 @@ class Version:
         """Return a range that lies within the content."""
         try:
             return await self._read(self._reader or await self._reopen(), offset, length)
-        except (PeerUnavailable, ContentLost):
+        except PeerUnavailable, ContentLost:
             # Only a relocation justifies another attempt. It would otherwise hide a failed check of the digest.
             current = await self._context.metadata.get_by_id(self.inode.id)
             if current is None or current.blob == self.inode.blob:

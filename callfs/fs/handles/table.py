@@ -1,7 +1,5 @@
 """A session's open files, and the operations on paths with the semantics that POSIX clients expect."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import suppress
@@ -214,7 +212,7 @@ class HandleTable:
         path = principal.scope if is_limited else paths.join(HOMES, principal.user)
         try:
             inode = await despite_outage(context, lambda: self._session.stat(path))
-        except (FileNotFound, PermissionDenied):
+        except FileNotFound, PermissionDenied:
             return principal.scope
         if is_limited:
             return path if inode.is_directory else paths.parent(path)

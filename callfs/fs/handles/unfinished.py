@@ -1,7 +1,5 @@
 """Puts the changes of a file that cannot be published into the trash, and logs the outcome."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass
 

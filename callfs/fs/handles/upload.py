@@ -1,7 +1,5 @@
 """The progress of the changes to one open file, and the mark that lets its key resume them."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 

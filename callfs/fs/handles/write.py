@@ -1,7 +1,5 @@
 """The write that publishes an open file, and the stream that feeds it while the client writes sequentially."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import closing, suppress
 from functools import partial
@@ -277,7 +275,7 @@ class Stream(HandlePublisher):
                 await despite_outage(self.context, super().check_sender)
                 # The lock only avoids conflicts in the store, and an outage of its service would fail the upload.
                 return await super().publish(content, False)
-            except (_NotPublished, ContentMoved):
+            except _NotPublished, ContentMoved:
                 raise
             except CommandOutcomeUnknown:
                 # The file may reference the blob, so the trash needs a copy. No error may lead to its deletion.

@@ -6,8 +6,6 @@ Before an entry returns, :meth:`AccessReport.collect` finds the ways that led to
 A dry run tries them on the inodes that it expects.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass

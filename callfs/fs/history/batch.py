@@ -5,8 +5,6 @@ A step is planned before the queued ones have run. It may therefore join them on
 common, which is a path, a file or a document.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Awaitable, Callable, Set
 from contextlib import aclosing
 from typing import Generic, TypeVar
@@ -61,7 +59,7 @@ class Batch(Generic[R]):
                 await self._record(result)
         self._forget()  # a read that overlapped the last step may have been cached
 
-    async def run_pass(self, scan: Pass, start: Position) -> AsyncGenerator[Position, None]:
+    async def run_pass(self, scan: Pass, start: Position) -> AsyncGenerator[Position]:
         """Run a pass that queues steps, and yield only the positions up to which all of them have been taken."""
         position, withheld = start, 0
         async with aclosing(scan(start)) as positions:

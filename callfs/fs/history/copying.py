@@ -1,7 +1,5 @@
 """Copies an item out of the history. The copy is always a new inode: an existing one would keep its readers."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import closing
 from functools import partial

@@ -4,8 +4,6 @@ Cursors for pages of the history.
 A page can end at an item that its reader may not see. The position contains that item's path, so it is encrypted.
 """
 
-from __future__ import annotations
-
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
@@ -21,11 +19,11 @@ from callfs.ids import TokenBytes
 _NONCE_BYTES = 12
 
 
-Pass = Callable[[Position], AsyncGenerator[Position, None]]
+Pass = Callable[[Position], AsyncGenerator[Position]]
 """A scan that continues after a position, and yields each position that it reaches."""
 
 
-async def run_passes(passes: Sequence[Pass], after: Position) -> AsyncGenerator[Position, None]:
+async def run_passes(passes: Sequence[Pass], after: Position) -> AsyncGenerator[Position]:
     """Run several passes as one. A position starts with the number of its pass."""
     first, *start = after or ("0",)
     for number in range(int(first), len(passes)):
@@ -60,6 +58,6 @@ class Cursors:
         try:
             data = urlsafe_b64decode(cursor + "==")
             plain = AESGCM(self._key()).decrypt(data[:_NONCE_BYTES], data[_NONCE_BYTES:], request.encode())
-        except (InvalidTag, ValueError):
+        except InvalidTag, ValueError:
             raise BadRequest("the cursor is invalid or belongs to another request; start without one") from None
         return msgspec.msgpack.decode(plain, type=Position)

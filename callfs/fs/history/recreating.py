@@ -5,8 +5,6 @@ The new directory gets the mode of the deleted one, and also its owner if the pr
 grants, because they would apply to those versions. The caller then restores its entries one by one.
 """
 
-from __future__ import annotations
-
 from callfs import paths
 from callfs.errors import Conflict
 from callfs.fs import namespace

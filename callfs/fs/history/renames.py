@@ -1,7 +1,5 @@
 """The part of a rollback that undoes or reports the move of one entry."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
 from itertools import count

@@ -6,8 +6,6 @@ Restores an item on request. That is usually one command, but three cases take s
 - An item that the principal may not destroy is copied to a destination where they could destroy it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from math import inf

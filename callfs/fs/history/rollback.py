@@ -14,8 +14,6 @@ undone. It never deletes newer files.
 The restores and moves of unrelated files run together; see :mod:`callfs.fs.history.batch`.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
@@ -259,7 +257,7 @@ class Rollback:
     def _reaches(self, keep: int) -> bool:
         return self._to > self._context.now() - keep * SECOND
 
-    def run(self, after: Position) -> AsyncGenerator[Position, None]:
+    def run(self, after: Position) -> AsyncGenerator[Position]:
         """Take the steps that follow a position, and yield each position that is reached."""
         passes: list[Pass] = []
         if self._undoes_renames and not self._dry_run:
@@ -282,7 +280,7 @@ class Rollback:
 
     async def _visit_traces(
         self, visit: Callable[[Trace, FoundItem], Awaitable[None]], start: Position
-    ) -> AsyncGenerator[Position, None]:
+    ) -> AsyncGenerator[Position]:
         self._settled, last = start or ("", "")
         async with aclosing(self._reader.traces(self._path, True, last, self._to, with_hidden=True)) as traces:
             async for last, found in traces:
@@ -405,7 +403,7 @@ class Rollback:
         previous, self._settled = self._settled, _digest(*key)
         return previous != self._settled
 
-    async def _restore_items(self, start: Position) -> AsyncGenerator[Position, None]:
+    async def _restore_items(self, start: Position) -> AsyncGenerator[Position]:
         """
         Restore the items.
 
@@ -705,7 +703,7 @@ class Rollback:
         if Cause.PURGED not in causes:
             self.steps.append(Step(path, False, None, NO_VERSION))
 
-    async def _check_live_entries(self, start: Position) -> AsyncGenerator[Position, None]:
+    async def _check_live_entries(self, start: Position) -> AsyncGenerator[Position]:
         """Report the changed files that have no version, and count the newer ones."""
         context, principal, path = self._context, self._principal, self._path
         access = await access_to(context.metadata, principal, path)

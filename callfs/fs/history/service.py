@@ -1,7 +1,5 @@
 """The operations on the history: listing, downloading, restoring, purging and rolling back."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Mapping, Sequence, Sized
 from contextlib import aclosing
 from dataclasses import dataclass
@@ -482,9 +480,7 @@ class History:
         """Return a function that names the credentials in the history, for one request."""
         return Devices(self._context, principal).of
 
-    async def _run_page(
-        self, request: str, positions: AsyncGenerator[Position, None], results: Sized
-    ) -> str | None:
+    async def _run_page(self, request: str, positions: AsyncGenerator[Position], results: Sized) -> str | None:
         """Advance a scan that adds to ``results`` until a page is full, and return the cursor of the next."""
         clock, examined = self._context.clock, 0
         deadline = clock.seconds() + MAX_SECONDS

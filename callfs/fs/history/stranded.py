@@ -6,8 +6,6 @@ it was at that time, because later names, attributes and content may be secret. 
 time, as for a directory that was closed before format 6, they get only content that they wrote.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Sequence
 from contextlib import aclosing

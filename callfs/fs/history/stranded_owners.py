@@ -1,7 +1,5 @@
 """Finds the users who have stranded files at or below a path, which is a way in; see :mod:`.stranded`."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 
@@ -50,9 +48,7 @@ async def stranded_owners(
     return list(found)
 
 
-async def _candidates(
-    metadata: IMetadataStore, reader: ItemReader, path: str
-) -> AsyncGenerator[FoundItem | None, None]:
+async def _candidates(metadata: IMetadataStore, reader: ItemReader, path: str) -> AsyncGenerator[FoundItem | None]:
     """Yield the files that may be stranded, and ``None`` for each other item or page of entries."""
     async with aclosing(reader.scan(path, recursive=True)) as items:
         async for _, item in items:

@@ -4,8 +4,6 @@ Finds the stranded files of :mod:`callfs.fs.history.stranded`.
 They have no index. Each is an item, or an entry of a retained tree that has several owners or is out of reach.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Collection
 from contextlib import aclosing, suppress
 from itertools import islice
@@ -32,7 +30,7 @@ from callfs.model import Inode, Level, Principal
 from callfs.permissions import Access
 from callfs.sharing import is_private
 
-Scan = AsyncGenerator[tuple[Position, FoundItem | None], None]
+Scan = AsyncGenerator[tuple[Position, FoundItem | None]]
 
 _PAGE_SIZE = 500
 _MAX_FOLLOWED = 16
@@ -133,7 +131,7 @@ class StrandedSearch:
 
     async def _within(
         self, hidden_path: str, after: str = "", name: str | None = None
-    ) -> AsyncGenerator[tuple[str, StrandedFile | None], None]:
+    ) -> AsyncGenerator[tuple[str, StrandedFile | None]]:
         """
         Yield the stranded files at and below a hidden path, with their positions and some in between.
 

@@ -1,7 +1,5 @@
 """Determines which item or live entry a path had at the time of a rollback."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import aclosing
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ The *ways in* that an entry carries itself: its grants and links, a bucket's pol
 They stay with a deleted entry. Grants of ``write`` still reach it in the trash, and a restore reopens the others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Literal

@@ -1,7 +1,5 @@
 """Lets a user who may not purge their own deleted upload make it private instead."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from callfs.errors import FileNotFound, LinkNotFound, PermissionDenied
@@ -38,7 +36,7 @@ async def withdraw(context: FileContext, principal: Principal, item: Item) -> bo
         links += more
     try:
         await metadata.apply(Withdraw(at=context.now(), principal=principal, path=item.hidden_path))
-    except (FileNotFound, PermissionDenied):
+    except FileNotFound, PermissionDenied:
         return False
     if not item.inode.is_directory:
         # The versions are private now, but a later save under the same name could pass them to a shared file.

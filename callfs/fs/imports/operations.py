@@ -1,7 +1,5 @@
 """The messages between ``callfs import`` and the node. They are sent as MessagePack and never stored."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from typing import Annotated

@@ -1,7 +1,5 @@
 """Executes the operations of an import through the ordinary write path, with an administrator's permissions."""
 
-from __future__ import annotations
-
 import dataclasses
 import hashlib
 from collections.abc import AsyncIterator, Sequence

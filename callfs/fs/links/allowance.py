@@ -6,8 +6,6 @@ a node's main process reads a user's links once, and then tracks those that the 
 of other changes by reading them again after many creations, and before it refuses a link on an old count.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_right, insort
 from collections import defaultdict

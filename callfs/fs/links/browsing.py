@@ -5,8 +5,6 @@ They reveal only what its creator can read, and never other users' private entri
 includes those of its creator.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from callfs import paths
@@ -75,7 +73,7 @@ async def list_entries(
         size = max(limit, _MIN_PAGE_SIZE)
         try:
             page = await list_page(context, found.creator, directory.path, False, None, position, size)
-        except (PermissionDenied, NotADirectory):
+        except PermissionDenied, NotADirectory:
             page = None
         if page is None or page.directory.id != directory.id:
             raise FileNotFound("the directory has been moved or closed")

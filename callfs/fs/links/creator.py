@@ -5,8 +5,6 @@ A link never has more than its creator had when creating it: it keeps the limits
 does not gain administrator permissions later.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

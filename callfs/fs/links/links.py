@@ -1,7 +1,5 @@
 """Functions that issue, look up and redeem links."""
 
-from __future__ import annotations
-
 import msgspec
 
 from callfs.backends.interfaces import ILazyReader

@@ -1,7 +1,5 @@
 """Hashing of link passwords. Users choose them, so a leaked copy of the store must not reveal them."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 

@@ -1,7 +1,5 @@
 """Links with custom terms: a use limit, a password, or a directory to download or upload into."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import suppress
 

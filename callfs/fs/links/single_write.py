@@ -8,8 +8,6 @@ For a day, a repetition gets the result on any node, or 404 once the file has ch
 uses returns 410 instead.
 """
 
-from __future__ import annotations
-
 import hashlib
 from contextlib import AbstractAsyncContextManager, suppress
 from typing import Any

@@ -10,8 +10,6 @@ the hash of the random part. Without the secret, a copy of the store yields no v
 created for an existing row either.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from base64 import urlsafe_b64decode, urlsafe_b64encode

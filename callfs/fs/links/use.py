@@ -9,8 +9,6 @@ no progress for :data:`STALL_SECONDS` therefore marks its claim as stalled, and 
 the claim over.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from msgspec import UNSET
@@ -175,7 +173,7 @@ class LinkUse:
                 await context.metadata.apply(command)
             except LinkNotFound:
                 return
-            except (MetadataUnavailable, OutcomeUnknown):
+            except MetadataUnavailable, OutcomeUnknown:
                 await deferLater(context.clock, 1.0)
             else:
                 return

@@ -6,8 +6,6 @@ accounts would reveal who is in which group, which the grants of a path do not. 
 or lost one way in, and may have another.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from callfs.fs.grants import blocker_of, published_along

@@ -5,8 +5,6 @@ A preview uses only what the caller can look up: the grants and links along path
 and mode of the entries there. It covers the selected entries, but not the grants and links further inside them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field

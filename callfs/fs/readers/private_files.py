@@ -5,8 +5,6 @@ A sync client uploads a file that was renamed or copied on the device as a new o
 directory. The server cannot recognize that file, because its content may have changed too.
 """
 
-from __future__ import annotations
-
 import dataclasses
 
 from msgspec.structs import replace

@@ -12,8 +12,6 @@ Each entry notes its *source*, so that it can be deleted once its file is gone. 
 from an earlier release, may belong to any file.
 """
 
-from __future__ import annotations
-
 import hmac
 import os
 import shutil

@@ -5,8 +5,6 @@ The process starts with the first image, and ends after a failure, when it is id
 The first PDF replaces it with one that has also loaded PDFium, so that photos do not wait for that library.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import signal

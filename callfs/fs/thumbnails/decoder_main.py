@@ -7,8 +7,6 @@ A reply has 1 and a JPEG image, 2 and a WebP image, 0 and the reason why the fil
 is not the file's fault. A process that cannot be confined first sends 4 and the reason.
 """
 
-from __future__ import annotations
-
 import importlib
 import io
 import math
@@ -199,7 +197,7 @@ def _size_in_square_pixels(scan: Image.Image) -> tuple[float, float]:
     tags = scan.getexif()
     try:
         aspect = float(tags[ExifTags.Base.XResolution]) / float(tags[ExifTags.Base.YResolution])
-    except (KeyError, TypeError, ValueError, ZeroDivisionError):
+    except KeyError, TypeError, ValueError, ZeroDivisionError:
         return scan.size
     if not 1 / _MAX_PIXEL_ASPECT <= aspect <= _MAX_PIXEL_ASPECT:
         return scan.size
@@ -228,7 +226,7 @@ def _color_table(data: bytes) -> ImageFilter.Color3DLUT | None:
     try:
         # Pillow does not report the color space of AVIF, but libheif reads the container of both formats.
         space = pillow_heif.open_heif(data).info["nclx_profile"]
-    except (KeyError, ValueError, EOFError, SyntaxError, RuntimeError):
+    except KeyError, ValueError, EOFError, SyntaxError, RuntimeError:
         return None
     primaries = space["color_primaries"] if space["color_primaries"] in _TO_SRGB else _BT_709
     transfer = space["transfer_characteristics"] if space["transfer_characteristics"] in (_PQ, _HLG) else None
@@ -268,7 +266,7 @@ def _linear(value: float, transfer: int | None) -> float:
 def _orientation(image: Image.Image) -> object:
     try:
         return image.getexif().get(ExifTags.Base.Orientation)
-    except (SyntaxError, ValueError, struct.error):
+    except SyntaxError, ValueError, struct.error:
         return None  # damaged EXIF data does not affect the pixels
 
 
@@ -283,7 +281,7 @@ def reply_to(data: bytes, variant: _Variant, is_pdf: bool, memory_bytes: int) ->
         if is_pdf:
             return _render_pdf(data, variant)
         return render(data, variant, memory_bytes)
-    except (MemoryError, Image.DecompressionBombError):
+    except MemoryError, Image.DecompressionBombError:
         return _REFUSED, b"the image has too many pixels"
     except Exception as error:
         if isinstance(error, ImportError) or getattr(error, "errno", None):

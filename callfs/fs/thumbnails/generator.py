@@ -1,7 +1,5 @@
 """The queue of thumbnails to generate. A node has one, so its limits apply to all workers together."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field

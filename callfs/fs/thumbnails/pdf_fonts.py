@@ -5,8 +5,6 @@ PDFium would search the system's fonts, but a confined process cannot open files
 beforehand, if they are installed. Without them, PDFium uses its built-in fonts, which cover Western European text.
 """
 
-from __future__ import annotations
-
 import ctypes
 import re
 from contextlib import suppress

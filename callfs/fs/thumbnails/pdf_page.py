@@ -1,7 +1,5 @@
 """Draws the first page of a PDF with PDFium, which runs no scripts. Only a decoder process imports this module."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 from PIL import Image

@@ -1,7 +1,5 @@
 """The small thumbnails that a process has recently served, which it can serve again without waiting."""
 
-from __future__ import annotations
-
 from twisted.internet.interfaces import IReactorTime
 
 from callfs.fs.thumbnails.types import Thumbnail

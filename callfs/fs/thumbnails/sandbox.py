@@ -6,8 +6,6 @@ so it cannot reach a file, the network or another process. Landlock would still 
 kernels also ``truncate`` and signals.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

@@ -1,7 +1,5 @@
 """Access to thumbnails from any process of a node. The main process generates and caches them."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from itertools import count
@@ -70,7 +68,7 @@ class Thumbnails:
         call_id = f"{os.getpid()}-{next(self._numbers)}"
         try:
             reply = await requesters.queued(self._request(encode((call_id, order))), requesters.current())
-        except (CancelledError, ClientLeft):
+        except CancelledError, ClientLeft:
             self._cancel(call_id.encode()).addErrback(lambda _: None)
             raise
         result = decode_result(reply)

@@ -1,7 +1,5 @@
 """The sizes, limits and results of thumbnails."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

@@ -6,8 +6,6 @@ before an offset never changes. A last part that is too small for the bucket to 
 the next bytes.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
@@ -236,7 +234,7 @@ class Append:
             # Only the first part waits for memory, because a refusal promises that nothing was stored.
             await Write(part).store(Source(content, self._length, may_wait=not self._body.taken_bytes))
 
-    async def _content(self, tail: Inode | None, end: int) -> AsyncGenerator[bytes, None]:
+    async def _content(self, tail: Inode | None, end: int) -> AsyncGenerator[bytes]:
         """Yield the tail, and then the body until the upload's offset has reached ``end``."""
         requesters.detach()  # the request has been admitted, and no later wait may drop its bytes
         if tail is not None:

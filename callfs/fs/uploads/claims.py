@@ -6,8 +6,6 @@ wall clock: the command publishes a shared upload once in any case. For links, s
 :mod:`callfs.fs.links.single_write`.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 

@@ -1,7 +1,5 @@
 """Finds the uploads that an order of :mod:`callfs.metadata.erase_orders` deletes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -4,8 +4,6 @@ The errors of resumable uploads.
 tus clients interpret 409 only as an offset mismatch and 423 as a temporary condition, and they retry on both.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

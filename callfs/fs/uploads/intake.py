@@ -1,7 +1,5 @@
 """The receive path of resumable uploads, which appends a request body to an upload."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import AsyncIterator
 from typing import Protocol, runtime_checkable

@@ -1,7 +1,5 @@
 """The state of a resumable upload: its parameters, its progress and its result."""
 
-from __future__ import annotations
-
 import msgspec
 
 from callfs.errors import BadRequest, PayloadTooLarge

@@ -1,7 +1,5 @@
 """Admission of uploads, and publication of content that has been collected in a file on this node's disk."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Coroutine
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Checks resumable uploads against quotas, together with their user's other unfinished uploads on this node."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager, nullcontext, suppress
 

@@ -6,8 +6,6 @@ One command publishes the file, removes the upload and records the result, so a 
 The operations follow those of :class:`callfs.fs.uploads.unfinished.UnfinishedUploads`.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Collection, Sequence
 from contextlib import aclosing, closing, suppress
 from functools import partial
@@ -449,7 +447,7 @@ class SharedUploads:
         context.on_garbage_queued()
         return await self._outcome(upload.id)
 
-    async def read_part(self, principal: Principal, part: Part) -> AsyncGenerator[bytes, None]:
+    async def read_part(self, principal: Principal, part: Part) -> AsyncGenerator[bytes]:
         """Yield the content of a finished part. A part that is a blob is deleted afterwards."""
         stored = {} if part.blob_id else {part.id: await self._stored_parts(principal, part.id)}
         try:
@@ -465,7 +463,7 @@ class SharedUploads:
             raise BadRequest(f"{upload_id} is not a completed partial upload")
         return await self._multipart.parts(upload)
 
-    async def _read_all(self, parts: Sequence[Part], stored: dict[str, list[Inode]]) -> AsyncGenerator[bytes, None]:
+    async def _read_all(self, parts: Sequence[Part], stored: dict[str, list[Inode]]) -> AsyncGenerator[bytes]:
         for part in parts:
             if part.blob_id:
                 disk = await self._context.backend_at(LocalPlacement(part.instance_id))

@@ -5,8 +5,6 @@ Such an upload still occupies a disk, so it keeps counting against the quotas. I
 refused upload of the same sender begin; see :func:`callfs.fs.leftovers.in_the_way`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from callfs.errors import PreconditionFailed

@@ -1,7 +1,5 @@
 """A lock that is held by one request at a time, and that a newer request can take over."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 

@@ -6,8 +6,6 @@ request that delivers the last byte therefore also applies the publishing comman
 unknown, the next request for the upload's offset resolves it. An upload that is rejected at that point is deleted.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 
@@ -498,7 +496,7 @@ class UnfinishedUploads:
                 await self._remove_part(principal, part)
         return progress
 
-    async def read_part(self, principal: Principal, part: Part) -> AsyncGenerator[bytes, None]:
+    async def read_part(self, principal: Principal, part: Part) -> AsyncGenerator[bytes]:
         """Yield the content of a finished part."""
         if not part.blob_id:
             async for chunk in iter_chunks(await self._part(principal, part.id)):
@@ -704,7 +702,7 @@ class UnfinishedUploads:
                     await self._load(content)
                 except KeyUnavailable:
                     continue
-                except (CallFSError, msgspec.MsgspecError):
+                except CallFSError, msgspec.MsgspecError:
                     self._unreadable.pop(content.id, None)
                     await content.remove()
         await self._contents.purge_results(now - microseconds(RESULT_RETENTION_SECONDS))

@@ -5,8 +5,6 @@ A bound is an exact total plus all growth that the later feed entries could have
 the entries need no order, and one that is counted twice only loosens the bound. A bound never refuses a write.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple

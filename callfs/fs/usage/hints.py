@@ -1,7 +1,5 @@
 """Remembers which directories have quotas, so that a write can bring their totals at its first attempt."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from itertools import pairwise
 

@@ -9,8 +9,6 @@ A recount starts without records and counts the tree page by page, while the fee
 A tree that moves into the counted part is counted from the start, and one that leaves it is treated as removed.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Collection, Iterable, Sequence
 from itertools import islice

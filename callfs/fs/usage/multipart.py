@@ -5,8 +5,6 @@ The stored totals count every part as a file, and older nodes maintain them too.
 they are read.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from callfs.fs.usage.open_uploads import OpenUploads

@@ -5,8 +5,6 @@ The stored index is ordered by bucket, so a question about a user would read all
 copy follows the change feed instead, and rereads only the uploads that have changed. A short index is read again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """A write buffer over the ``usage/`` records."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice

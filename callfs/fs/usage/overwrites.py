@@ -4,8 +4,6 @@ Keeps a shared upload and the file that it will replace from both counting again
 An upload is never credited with more than its parts, so the user's files still cannot exceed the quota.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from callfs.fs.usage.open_uploads import OpenUploads

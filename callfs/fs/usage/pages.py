@@ -1,7 +1,5 @@
 """The pages of directory entries that a recount adds to the totals."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple

@@ -6,8 +6,6 @@ which it keeps until the job stores newer totals. A read writes only to help fin
 begun, and works on a full disk.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Collection
 from contextlib import suppress
@@ -128,7 +126,7 @@ class UsageReader:
             try:
                 with suppress(Conflict):
                     await take_step(metadata, now, stored)
-            except (InsufficientStorage, OutcomeUnknown, ServiceUnavailable):
+            except InsufficientStorage, OutcomeUnknown, ServiceUnavailable:
                 may_write = False
             stored = await STATES.read(metadata, STATE_NAME)
 

@@ -14,8 +14,6 @@ The records below ``usage/in/`` form *groups*. They let the job transfer a tree 
 inodes, which the janitor may be deleting concurrently.
 """
 
-from __future__ import annotations
-
 import enum
 
 import msgspec

@@ -5,8 +5,6 @@ Each step writes the totals and the feed's cursor in one compare-and-set, so eve
 a node is killed or several processes take a step concurrently.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from msgspec.structs import replace

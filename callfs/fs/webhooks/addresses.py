@@ -5,8 +5,6 @@ A name is resolved for every connection, and the connection goes to an address t
 address changes after the webhook was added therefore gains nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
 from typing import Any

@@ -1,7 +1,5 @@
 """The stored records of webhooks. Exports contain the webhooks, but not their progress or the lease."""
 
-from __future__ import annotations
-
 import msgspec
 
 from callfs.metadata.commands import WriteRecords

@@ -1,7 +1,5 @@
 """Adds, lists, tests, enables and removes webhooks. Any node can do this."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from contextlib import suppress

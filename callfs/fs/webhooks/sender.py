@@ -1,7 +1,5 @@
 """Sends one signed webhook request with treq."""
 
-from __future__ import annotations
-
 import re
 from base64 import b64encode
 from collections.abc import Callable, Mapping, Sequence

@@ -5,8 +5,6 @@ A webhook's secret is an HMAC of its ID under a master secret from the configura
 the master secret's fingerprint, so neither the store nor a backup of it can sign a message.
 """
 
-from __future__ import annotations
-
 import hmac
 from base64 import b64encode
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The demands that new content be encrypted: that of a write, and the default encryption of its bucket."""
 
-from __future__ import annotations
-
 from callfs import paths
 from callfs.errors import BadRequest, Conflict
 from callfs.metadata.buckets.settings import has_default_encryption

@@ -1,7 +1,5 @@
 """A publisher that numbers its file's name if the name is in use, as in ``image (2).jpg``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from callfs import paths

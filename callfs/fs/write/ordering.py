@@ -6,8 +6,6 @@ not wait for a file to close. But making it durable takes time, in which the cli
 file again, or deleted it.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Awaitable, Callable, Container
 from contextlib import aclosing
 from typing import NamedTuple
@@ -77,7 +75,7 @@ async def apply_unless_superseded(
         etag = None if current is None else current.etag
         try:
             return await apply(replacing_only(etag, spec.preconditions))
-        except (PreconditionFailed, FileNotFound):
+        except PreconditionFailed, FileNotFound:
             current = await context.metadata.get(path)
             if (current and current.etag) == etag:
                 raise
@@ -119,7 +117,7 @@ async def is_superseded(context: FileContext, path: str, current: Inode | None, 
     return False
 
 
-async def _moves_and_deletions(context: FileContext, after_at: int) -> AsyncGenerator[Change, None]:
+async def _moves_and_deletions(context: FileContext, after_at: int) -> AsyncGenerator[Change]:
     """Yield the moves and deletions at the end of the feed that are later than a time."""
     older_count = 0
     async with aclosing(newest_changes(context.metadata, _BATCH_ENTRIES, _MAX_ENTRIES)) as changes:

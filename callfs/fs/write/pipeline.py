@@ -18,8 +18,6 @@ then lacks space, it starts over, because only an admitted write may purge histo
 arriving takes all steps, but is collected instead of streamed.
 """
 
-from __future__ import annotations
-
 import hashlib
 import io
 import sys
@@ -156,7 +154,7 @@ class Write:
                 written = await context.background.run(self._store_unadmitted(body, is_inline))
             except AdmissionRequired:
                 pass
-            except (CancelledError, OutcomeUnknown, MetadataUnavailable):
+            except CancelledError, OutcomeUnknown, MetadataUnavailable:
                 raise
             except Exception as error:
                 if publisher.has_command and isinstance(error, InternalError):
@@ -363,7 +361,7 @@ class Write:
         finally:
             context.metrics.upload_ended()
 
-    async def chunks_of(self, opened: OpenFile, is_whole: bool = False) -> AsyncGenerator[bytes, None]:
+    async def chunks_of(self, opened: OpenFile, is_whole: bool = False) -> AsyncGenerator[bytes]:
         """
         Yield a stored file as part of this write's body, without the bytes that the kernel can copy directly.
 
@@ -400,7 +398,7 @@ class Write:
             if self._adopted_crc is None and needs_crc(blob.size):
                 self._content_crc = await _read_crc(self.context, blob)
             await self._publisher.check_sender()
-        except (BlobMissing, PeerUnavailable):
+        except BlobMissing, PeerUnavailable:
             await discard_all(self.context, [blob])
             return None
         except Exception:
@@ -408,7 +406,7 @@ class Write:
             raise
         try:
             return await self._publish(await writer.complete(blob), goal=plan.goal)
-        except (ContentMoved, PeerUnavailable):
+        except ContentMoved, PeerUnavailable:
             return None  # streaming can use other locations, and reports what remains wrong
 
     async def _rewrite(self, content: NewContent) -> Written:
@@ -421,7 +419,7 @@ class Write:
         try:
             with closing(await open_unpublished(self.context, self._publisher.path, content)) as reader:
                 return await self._store_again(read_source(reader), may_code=not blob.shards)
-        except (Unreadable, ChecksumMismatch):
+        except Unreadable, ChecksumMismatch:
             raise PeerUnavailable(
                 f"the new content of {self._publisher.path} cannot be read back at the moment"
             ) from None

@@ -4,8 +4,6 @@ The half of a write that concerns the tree: whether the file may be written, and
 A front end that publishes differently passes a subclass to :class:`callfs.fs.write.pipeline.Write`.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """The two values that describe a write: its options, and the source of its content."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
 

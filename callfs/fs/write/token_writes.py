@@ -1,7 +1,5 @@
 """The limits of a token, applied to the options of a write."""
 
-from __future__ import annotations
-
 from msgspec.structs import asdict, replace
 
 from callfs.errors import Conflict, PermissionDenied, UnsupportedMediaType

@@ -1,7 +1,5 @@
 """Looks up, before an upload starts, the mode and spelling that a new file inherits from earlier steps."""
 
-from __future__ import annotations
-
 import unicodedata
 from functools import partial
 

@@ -5,8 +5,6 @@ The inventory finds most of them by their storage class. A listing does not show
 Intelligent-Tiering, so a failed read raises the alarm too. It names its blob, which the inventory then tries again.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from contextlib import suppress

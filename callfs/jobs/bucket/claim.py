@@ -26,8 +26,6 @@ Silence does not end the alarm, because the other side may only be rebooting. Un
 answering, but none proceeds.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from contextlib import suppress
@@ -202,7 +200,7 @@ class Claimant:
     async def _read(self) -> Claim | None:
         try:
             return msgspec.json.decode(await self._bucket.read_claim() or b"", type=Claim)
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             return None
 
     async def _react(self, claim: Claim | None) -> None:

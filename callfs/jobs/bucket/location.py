@@ -1,7 +1,5 @@
 """Records where each node last found the bucket, and reports content in a bucket that is not configured."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -134,7 +132,7 @@ class UnconfiguredBucketWatch(PeriodicService):
             raise RunSkipped
         try:
             await self._check()
-        except (MetadataUnavailable, OutcomeUnknown):
+        except MetadataUnavailable, OutcomeUnknown:
             raise RunSkipped from None  # the store logs its own outages
 
     async def _check(self) -> None:

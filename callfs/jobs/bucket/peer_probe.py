@@ -5,8 +5,6 @@ A copy has a valid marker, and one bucket can have several URLs, so comparing ei
 writes a random object and asks its peers whether they see it.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Protocol
 
@@ -84,7 +82,7 @@ class PeerProbe(Service):
             raise RunSkipped
         try:
             others = [each for each in await self._probe() if not each.sees_probe]
-        except (MetadataUnavailable, PeerUnavailable):
+        except MetadataUnavailable, PeerUnavailable:
             raise RunSkipped from None  # the store and the bucket report their own outages
         if others:
             text = self._describe(others[0])

@@ -8,8 +8,6 @@ the space that they need from batch to batch.
 A rename can hide a file from a walk, so a pass over the root ends with a scan of all blobs.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence

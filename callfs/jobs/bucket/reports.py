@@ -1,7 +1,5 @@
 """The report in which a node tells its peers how it uses the bucket."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 import msgspec

@@ -5,8 +5,6 @@ A restore holds the objects that predate it. A trial takes over the bucket only 
 reach that far. Otherwise the orphan sweep would delete what may be the only copy of those uploads.
 """
 
-from __future__ import annotations
-
 from callfs.jobs.maintenance.fsck_hold import extend_hold
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import RecordKind

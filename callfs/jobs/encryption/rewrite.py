@@ -5,8 +5,6 @@ Each outdated copy or shard is replaced in its own location, and read back befor
 interruption leaves at worst orphaned blobs, and a repeated batch skips what is done.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Counts of the content under each encryption key."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 

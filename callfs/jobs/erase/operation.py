@@ -4,8 +4,6 @@ The operation that erases a path.
 It stores no progress. Every step can be repeated, and finds its remaining work in the store and on the nodes.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Sequence
 from contextlib import suppress
@@ -233,7 +231,7 @@ class Eraser(Service):
         try:
             request = self._forwarder.forward(node, "POST", NOTIFY_ROUTE, {})
             await with_timeout(request, _NODE_SECONDS, self._context.clock, TimeoutError)
-        except (PeerUnavailable, TimeoutError):
+        except PeerUnavailable, TimeoutError:
             run.unreachable.add(node)
 
     async def _nodes_with_garbage(self, due_at: int) -> set[str]:

@@ -1,7 +1,5 @@
 """Issues and carries out the records of :mod:`callfs.metadata.erase_orders`."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress

@@ -6,8 +6,6 @@ while its cache may have content, and gets erase orders as long as that record e
 because a node that crashes is unregistered by another, which may run an older version.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 

@@ -4,8 +4,6 @@ Ends the alarms about past events, which no repair can end. The next such event 
 The end of firm retention is not among them: its delay protects against a stolen administrator's key.
 """
 
-from __future__ import annotations
-
 from callfs.errors import NotFound
 from callfs.jobs.bucket import claim
 from callfs.jobs.health.early_purges import acknowledge_purges, check_early_purges

@@ -5,8 +5,6 @@ Only the daemon's main process writes the files. Commands read them while the da
 since the Unix epoch.
 """
 
-from __future__ import annotations
-
 import base64
 from contextlib import suppress
 from datetime import UTC, datetime

@@ -4,8 +4,6 @@ Checks of the btrfs, md and ZFS arrays below a node's data. Everything in this m
 The state comes from ``/sys`` and ``/proc``, and needs no privileges. An unrecognized device yields no finding.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Remembers which node backs up the cluster, because its timer and its records are lost together with it."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import msgspec

@@ -1,7 +1,5 @@
 """Judges the age and the gaps of the last verified backup from the records of all nodes."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection
 

@@ -9,8 +9,6 @@ A backup must work without the daemon or a quorum. It therefore writes its node'
 which the daemon copies into the metadata store. A diskless node's backup writes them to the store itself.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from contextlib import suppress

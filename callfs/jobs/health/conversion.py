@@ -1,7 +1,5 @@
 """The check for an interrupted ``callfs cluster init --convert``. Everything in this module blocks."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 from pathlib import Path

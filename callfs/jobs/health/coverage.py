@@ -6,8 +6,6 @@ is assumed to have the options of the newest, or of the timer's last. An omissio
 gap.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 

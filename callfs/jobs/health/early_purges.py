@@ -1,7 +1,5 @@
 """Reports the history that was recently purged before it expired."""
 
-from __future__ import annotations
-
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.history.early_purges import BURST, CHILD_QUOTA, EARLY_PURGES, LOST, REPORT_PERIOD, EarlyPurges
 from callfs.metadata.interfaces import IMetadataStore

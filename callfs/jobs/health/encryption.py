@@ -1,7 +1,5 @@
 """The check of a node's key file. It blocks."""
 
-from __future__ import annotations
-
 import stat
 from collections.abc import Iterator
 from contextlib import suppress

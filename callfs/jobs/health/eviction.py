@@ -1,7 +1,5 @@
 """The check of the Redis server's eviction policy, which can change while the nodes run."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from callfs.errors import MetadataUnavailable

@@ -1,7 +1,5 @@
 """Finds out why the backup job has just failed. Everything in this module blocks."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

@@ -8,8 +8,6 @@ problem. Diskless nodes reuse the assessment of the holder of the maintenance le
 The checks between nodes grow with the square of their number, whereas heartbeats and polls grow linearly.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol

@@ -4,8 +4,6 @@ The record of the last verified backup that was made on a node. Everything in th
 It is a hidden file beside the node's data, so that a backup can write it without the daemon or a quorum.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from contextlib import suppress

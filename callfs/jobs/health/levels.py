@@ -1,7 +1,5 @@
 """Reports the nodes of an older release on PostgreSQL or Redis, where no membership check keeps them out."""
 
-from __future__ import annotations
-
 from callfs.metadata.features import COMMAND_VERSION, Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.topology import NODE_REPORTS, supported_level

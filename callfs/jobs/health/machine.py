@@ -1,7 +1,5 @@
 """Checks of the machine that a node runs on. Everything in this module blocks."""
 
-from __future__ import annotations
-
 import os
 import resource
 import shutil

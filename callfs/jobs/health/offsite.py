@@ -4,8 +4,6 @@ The results of a node's off-site backups, and the findings about them. Everythin
 Like the record of the last backup, each result is a hidden file beside the node's data.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 from contextlib import suppress

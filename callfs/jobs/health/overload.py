@@ -11,8 +11,6 @@ All times are multiples of a *period*: ``limits.queue_timeout``, but at most 20 
 - The overload ends after 30 seconds without pressure.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable

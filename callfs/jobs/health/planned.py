@@ -4,8 +4,6 @@ Marks the findings that follow from a planned change, and end without help. This
 Such a finding keeps its verdict, but needs no action. Each excuse has a time limit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from callfs.jobs.health.last_backup import LastBackup

@@ -4,8 +4,6 @@ The findings of a redundancy assessment.
 The input is the JSON form from :mod:`callfs.jobs.redundancy.description`, because the commands receive only that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """The alarms about writes that were refused to keep the history within ``limits.protect_history_for``."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from callfs.errors import EMPTYING_DESTROYS, CallFSError

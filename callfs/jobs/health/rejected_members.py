@@ -4,8 +4,6 @@ The Raft members that the leader rejects, because their disk was replaced or rol
 Such a node runs, but never becomes ready. Other checks therefore take it for a stopped one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ The record that a backup has met another copy of the store, and its finding. Eve
 Each backup directory has its own hidden file beside the node's data, so that a backup elsewhere ends no alarm.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Checks that read the metadata store: missing checksums, the history, firm retention and the registered nodes."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass

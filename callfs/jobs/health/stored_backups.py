@@ -1,7 +1,5 @@
 """The last backup that a diskless node has made. It is recorded in the metadata store, which outlasts the node."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from callfs.jobs.health.last_backup import LastBackup

@@ -1,7 +1,5 @@
 """Reports the lag of the directories that ``callfs sync --watch`` keeps up to date."""
 
-from __future__ import annotations
-
 from callfs.metadata.sync_targets import SYNC_TARGETS, SyncTarget
 from callfs.paths import is_addressable
 from callfs.storage.context import MICROSECONDS, StorageContext

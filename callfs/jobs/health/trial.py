@@ -1,7 +1,5 @@
 """The finding of a trial. It needs action, so that nobody takes the trial for the real server."""
 
-from __future__ import annotations
-
 from callfs.config.schema import Config
 from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import Finding, warning

@@ -5,8 +5,6 @@ The two lists are ordered differently, and neither has to fit in memory. The ref
 temporary database, and each page of the backend's listing removes the entries that it matches.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence

@@ -5,8 +5,6 @@ A bucket has 1,024 prefixes, one for each suffix of an ID. Within a prefix, as i
 key number and then by time. A range therefore costs one request per prefix, and one for each further 1,000 blobs.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 
 import msgspec

@@ -5,8 +5,6 @@ In a large bucket, a pass lists only a *window*: the IDs since the last settled 
 older candidates, and the counts with which the brakes still judge the whole bucket.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import cached_property
 

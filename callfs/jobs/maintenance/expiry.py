@@ -1,7 +1,5 @@
 """Deletes expired items and traces. All nodes may do so concurrently, because what no longer exists is skipped."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 

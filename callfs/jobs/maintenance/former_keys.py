@@ -1,7 +1,5 @@
 """Deletes the labels of the ended keys that the history no longer needs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 

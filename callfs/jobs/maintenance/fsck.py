@@ -5,8 +5,6 @@ The check is read-only and can run alongside a daemon. It does not report operat
 queued garbage, blobs within their grace period, and files that are replaced or removed during the check.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextlib import ExitStack, closing
@@ -92,7 +90,7 @@ class Progress:
     total: int | None = None
 
 
-Report = AsyncGenerator[Finding | Progress, None]
+Report = AsyncGenerator[Finding | Progress]
 
 
 class ConsistencyCheck:

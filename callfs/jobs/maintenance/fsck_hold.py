@@ -5,8 +5,6 @@ Recovered metadata may be older than the disks and the bucket, so a missing refe
 unwanted. Such a blob is *unclaimed* instead of orphaned. It stays until the operator adopts or discards it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 

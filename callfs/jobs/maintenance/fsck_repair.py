@@ -1,7 +1,5 @@
 """Repair of the findings of a consistency check. This writes to the store, so the daemon must be stopped."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Mapping, Sequence
 

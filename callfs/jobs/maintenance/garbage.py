@@ -5,8 +5,6 @@ A local blob is unlinked as soon as the queue reaches it, because readers have i
 and shards are kept for ``backend.garbage_delay``.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Awaitable, Callable
 from itertools import accumulate

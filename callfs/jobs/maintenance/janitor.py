@@ -1,7 +1,5 @@
 """Background cleanup of expired history, garbage, ended links and locks, abandoned work, and orphaned blobs."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import nullcontext
@@ -473,7 +471,7 @@ async def remove_abandoned(
             )
             try:
                 await metadata.apply(removal)
-            except (FileNotFound, ResourceLocked):
+            except FileNotFound, ResourceLocked:
                 # Another node removed it first, or a client holds a lock on it. The next run checks again.
                 continue
             except Conflict as error:  # the bucket got versioning during the copy

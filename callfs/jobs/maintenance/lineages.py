@@ -1,7 +1,5 @@
 """Deletes the records by which the history follows files, once there is no history left to follow."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from typing import TypeVar

@@ -18,8 +18,6 @@ deletes content without being told to, so each step has a safeguard:
   blobs are affected. The shards of one upload count as one blob, because a crash orphans all of them or none.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import AsyncGenerator, Callable, Sequence
 
@@ -85,7 +83,7 @@ def is_old(blob: BlobStat, before_at: int) -> bool:
     return is_blob_id(blob.id) and blob_created_at(blob.id) < before_at and blob.modified_at < before_at
 
 
-async def blob_pages(backend: IBlobBackend, size: int = PAGE_SIZE) -> AsyncGenerator[Sequence[BlobStat], None]:
+async def blob_pages(backend: IBlobBackend, size: int = PAGE_SIZE) -> AsyncGenerator[Sequence[BlobStat]]:
     """Yield all committed blobs of a backend, in pages."""
     after = ""
     while page := await backend.list_blobs(after, size):

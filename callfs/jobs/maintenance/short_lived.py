@@ -1,7 +1,5 @@
 """Deletes the short-lived records that crashes and failed uploads have left behind."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any

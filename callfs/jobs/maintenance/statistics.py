@@ -1,7 +1,5 @@
 """Counts the store for the metrics. One node counts, and all nodes export its result."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 

@@ -1,7 +1,5 @@
 """Deletes the upload marks that no longer have an effect."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 

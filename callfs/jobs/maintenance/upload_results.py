@@ -1,7 +1,5 @@
 """Deletes the results of shared uploads and of uploads through links once their clients can no longer need them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any

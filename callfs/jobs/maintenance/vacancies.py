@@ -1,7 +1,5 @@
 """Deletes the vacancies that no successor can fill anymore."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 

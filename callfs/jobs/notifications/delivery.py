@@ -1,7 +1,5 @@
 """Sends messages and heartbeats through :mod:`callfs.jobs.notifications.sender`. Everything here blocks."""
 
-from __future__ import annotations
-
 import subprocess  # nosec B404
 import sys
 from collections.abc import Sequence
@@ -89,7 +87,7 @@ def _run_sender(messages: Sequence[tuple[Secret, Message | None]], heartbeat_url
         return msgspec.json.decode(child.stdout, type=list[str])
     except OSError as error:
         raise SenderFailed(f"the sending process cannot start: {error.strerror}") from None
-    except (subprocess.TimeoutExpired, msgspec.MsgspecError):
+    except subprocess.TimeoutExpired, msgspec.MsgspecError:
         raise SenderFailed("the sending process gave no result") from None
 
 

@@ -4,8 +4,6 @@ The advice that version 0.5.0 gave for each problem. Its receipts identify a pro
 These texts are a stored format, and nobody sees them. Never reword them, and add none for a new code.
 """
 
-from __future__ import annotations
-
 from callfs.storage.finding_codes import Code
 from callfs.storage.findings import Finding
 

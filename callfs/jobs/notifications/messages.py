@@ -1,7 +1,5 @@
 """The text of notifications. Findings can contain names that users chose, so titles never quote them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Literal

@@ -1,7 +1,5 @@
 """Decides when to call the heartbeat URL, and raises the alarm if the calls fail."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

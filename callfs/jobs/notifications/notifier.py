@@ -9,8 +9,6 @@ Nodes that can read the store are preferred, because only they check their peers
 the new problems of its own machine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from typing import Any

@@ -5,8 +5,6 @@ The file is ``.notifications`` in the data directory, or else in ``$LOGS_DIRECTO
 daemon that can write it nowhere does not report a failed start. Diskless nodes use the metadata store.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 from collections.abc import Mapping, Sequence

@@ -12,8 +12,6 @@ that the problem was reported.
 After a restart, a suspended orphan sweep of a disk is resolved only by the next sweep, six hours later.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterable, Sequence

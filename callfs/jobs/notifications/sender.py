@@ -5,8 +5,6 @@ Apprise blocks, takes about 40 MB, and logs parts of its URLs. A process of its 
 daemon. No text from a library or a receiver is passed on, because it may quote a secret.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import logging

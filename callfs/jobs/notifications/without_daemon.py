@@ -1,7 +1,5 @@
 """Reports a problem while no daemon assesses the status. Everything in this module blocks."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from callfs.config.schema import Config

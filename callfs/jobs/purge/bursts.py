@@ -10,8 +10,6 @@ trace of a purged neighbor serves as well as its item, so the result does not de
 evidence always keeps a version. All times are the server's.
 """
 
-from __future__ import annotations
-
 import enum
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable
@@ -253,7 +251,7 @@ class SurplusVersions:
             max_visited -= 1
         return batch
 
-    async def _search(self) -> AsyncGenerator[_Found | None, None]:
+    async def _search(self) -> AsyncGenerator[_Found | None]:
         """Visit the undecided items, the new ones and the gap. Yield each result, which is also in ``_found``."""
         context, after = self._context, self._after
         for _ in range(len(self._undecided)):

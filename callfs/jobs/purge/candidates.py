@@ -12,8 +12,6 @@ Each scan resumes where it stopped, so repeated calls read only new items. A sca
 such as a piece that moves to this node. The scans therefore start over at times, and less often if they are slow.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field

@@ -11,8 +11,6 @@ A child is identified by its present path. Its history therefore follows a renam
 does not give it a second allowance.
 """
 
-from __future__ import annotations
-
 import heapq
 from bisect import bisect_right
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence

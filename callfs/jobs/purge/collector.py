@@ -1,7 +1,5 @@
 """Frees the space of what cannot be restored anyway: garbage, removed trees and expired items."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial

@@ -5,8 +5,6 @@ It acts only if a write or repair needs this disk, or if the other nodes have no
 content that a hard link, a clone or a btrfs snapshot also holds.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Mapping, Sequence
 from functools import partial

@@ -8,8 +8,6 @@ The purge first checks that the history suffices, and moves what it can to other
 steps, each of which must show up as free space.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial

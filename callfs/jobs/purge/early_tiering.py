@@ -5,8 +5,6 @@ The job takes the disk's blobs roughly oldest first, and checks in growing steps
 not share the early purge's lock, so that no write waits for S3.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 from collections.abc import Collection, Sequence
@@ -101,7 +99,7 @@ class EarlyTiering(PeriodicService):
         is_effective = False
         try:
             is_effective = await self._free(low)
-        except (Interrupted, MetadataUnavailable, OutcomeUnknown):
+        except Interrupted, MetadataUnavailable, OutcomeUnknown:
             raise RunSkipped from None  # the store logs its own outages
         except _BucketFailed:
             step = "make the bucket accept uploads again; the node's log has the cause"

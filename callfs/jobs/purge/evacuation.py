@@ -1,7 +1,5 @@
 """Moves history from this node's full disk to nodes with room, which saves it from the early purge."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import suppress
 from functools import partial

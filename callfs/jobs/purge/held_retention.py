@@ -1,7 +1,5 @@
 """Keeps a pending reduction of firm retention from taking effect while the time is in doubt."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, TypeVar
 

@@ -1,7 +1,5 @@
 """Divides each user's ordinary history into the pools of :mod:`callfs.fs.history_allowance`."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Iterable, Sequence
 

@@ -1,7 +1,5 @@
 """Runs one early purge at a time, and makes background work give way to the writes that wait for space."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 

@@ -1,7 +1,5 @@
 """Pauses the early purge while it frees no space, so that it does not destroy all history for nothing."""
 
-from __future__ import annotations
-
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable

@@ -6,8 +6,6 @@ the allowance; see :mod:`callfs.fs.history_allowance`. Unfinished uploads must f
 after a day together with everything else. Nothing is purged during the alarm about a rewind.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial

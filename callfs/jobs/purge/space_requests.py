@@ -13,8 +13,6 @@ Protected history could fill the metadata store until even a rollback fails. Oth
 stop earlier, and leave the store's *headroom* to recoveries and deletions.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable

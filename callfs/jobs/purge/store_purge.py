@@ -1,7 +1,5 @@
 """Trims the change feed, merges traces and purges ordinary history while the metadata store is short of space."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

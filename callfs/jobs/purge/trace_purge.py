@@ -14,8 +14,6 @@ users with the most traces give up half at a time, before any history is purged.
 The traces within ``limits.protect_history_for`` are neither counted nor merged.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 
 from twisted.logger import Logger

@@ -1,7 +1,5 @@
 """The reconciler's memory of failed files and locations, which keeps it from repeating useless work."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ The inventory of the bucket, which works through the blob IDs in ranges and stor
 If there are several ranges, it also finds the old orphans, which the sweep then no longer lists.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from contextlib import closing

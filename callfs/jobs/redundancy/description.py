@@ -1,7 +1,5 @@
 """The JSON form of a redundancy status and of the nodes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from callfs.jobs.redundancy.status import Status

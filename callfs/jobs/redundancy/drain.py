@@ -6,8 +6,6 @@ full pass finds content that arrived in the meantime. The node does not need to 
 elsewhere.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """The scrubber's work on inline content."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from itertools import islice

@@ -1,7 +1,5 @@
 """The inventory, which compares the blobs that files reference with a backend's listing and marks missing ones."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """The daemon's part of ``callfs repair``: finds the lost files, and heals or removes them on request."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import suppress
 
@@ -162,7 +160,7 @@ async def _verify(context: StorageContext, inode: Inode, piece: BlobRef) -> None
         raise PeerUnavailable(
             "the daemon may not read it; give the data directory to its user with chown -R"
         ) from None
-    except (BlobMissing, DiskReadFailed):
+    except BlobMissing, DiskReadFailed:
         is_intact = False
     except PeerUnavailable as error:
         advice = "start that node, or run the command there"

@@ -5,8 +5,6 @@ A node's downtime is measured with this process's own clock, from the last obser
 clock skew nor a period in which all nodes were down can therefore make a node appear lost.
 """
 
-from __future__ import annotations
-
 from twisted.logger import Logger
 
 from callfs.metadata.records import prefix_range

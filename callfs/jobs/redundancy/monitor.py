@@ -1,7 +1,5 @@
 """The background job that exports the redundancy status as metrics, and the reconciler's backlog by node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Rebalancing, which moves pieces off a disk that is much fuller than the cluster as a whole."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
 
@@ -113,7 +111,7 @@ class Rebalancer:
     async def _move(self, cluster: Cluster, inode: Inode) -> None:
         try:
             changed = await change_layout(self._context, inode, partial(self._plan, cluster), ROOT)
-        except (CallFSError, Unreadable):
+        except CallFSError, Unreadable:
             return  # the file is as safe as before, and others can move instead
         if changed is not None and changed.pieces:
             self._remaining_bytes -= changed.bytes

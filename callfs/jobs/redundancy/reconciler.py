@@ -5,8 +5,6 @@ It lists the groups of the layout index, and works on those that the planner can
 The nodes divide the files among themselves by hash, so there is no queue and no task needs a takeover.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass

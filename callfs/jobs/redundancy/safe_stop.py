@@ -4,8 +4,6 @@ Decides whether a node can be stopped without making a file unreadable or refusi
 A *reservation* is a lease on the right to stop a node. The cluster has at most one.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import msgspec

@@ -1,7 +1,5 @@
 """On-demand scans of all files for missing replicas and shards, which page through the tree and the history."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Collection
 from contextlib import suppress
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ and with every forward step of the wall clock. A wrong clock can therefore start
 only by the time that the node was down.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from contextlib import suppress

@@ -7,8 +7,6 @@ lost files are verified again whenever they change, so a restored blob or a remo
 A lost file in the history is healed once the same content has been uploaded again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -422,7 +420,7 @@ class Scrubber(Service):
             except ReadDenied:
                 self._denied_id = piece.id
                 continue
-            except (BlobMissing, DiskReadFailed):
+            except BlobMissing, DiskReadFailed:
                 continue
             if stat.size != piece.size or self._still_damaged.get(piece.id) == stat:
                 continue

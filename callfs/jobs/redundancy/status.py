@@ -4,8 +4,6 @@ Reads the redundancy status of the whole cluster, and lists the files behind it.
 Only groups with something to report are counted, so the cost does not depend on the number of healthy files.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ Each step is idempotent and the cursor advances by compare-and-set, so any node 
 responsible for each walk only to avoid duplicate work.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The reaction to a rewind: a hold on the blobs that the store has forgotten, and an alarm."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Collection
 

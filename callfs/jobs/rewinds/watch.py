@@ -5,8 +5,6 @@ The witnesses advance every ten seconds, which costs the cluster at most two S3 
 restores and migrations raise no alarm, but a return to the old store does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -419,7 +417,7 @@ def _job(context: StorageContext, name: str, work: Callable[[], Awaitable[None]]
     async def run() -> None:
         try:
             await work()
-        except (MetadataUnavailable, OutcomeUnknown, InsufficientStorage):
+        except MetadataUnavailable, OutcomeUnknown, InsufficientStorage:
             raise RunSkipped from None  # the store logs its own outages
 
     return new_job(context, "janitor", name, "janitor_failed", run, INTERVAL_SECONDS)

@@ -1,7 +1,5 @@
 """The content of a witness, and its comparison with the store."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
@@ -86,7 +84,7 @@ async def load_witness(place: WitnessPlace) -> Witness | None:
     """Return a stored witness. A damaged one proves nothing, and counts as missing."""
     try:
         return msgspec.json.decode(await place.read_witness() or b"", type=Witness)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return None
 
 

@@ -7,8 +7,6 @@ order, even if a proposal is retried or its outcome is unknown. The release of a
 follows the claim.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

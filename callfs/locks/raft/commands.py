@@ -1,7 +1,5 @@
 """The lock commands in the replicated log, and their results. One log entry holds a batch of commands."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Annotated, TypeAlias
 

@@ -5,8 +5,6 @@ To acquire locks, a caller appends a claim to the log. It holds the locks once t
 shows the claim as granted. A claim that is abandoned for any reason is released by a later entry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from twisted.internet.defer import Deferred

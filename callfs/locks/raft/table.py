@@ -9,8 +9,6 @@ A claim belongs to a *session*, which corresponds to one run of a node and is re
 a session that has not been renewed for too long, which removes all of its claims.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """A node's leases in Redis, its local wait queues, and the releases that it has yet to send."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterable
 from itertools import islice

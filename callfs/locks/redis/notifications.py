@@ -1,7 +1,5 @@
 """Subscribes to lock releases in Redis, so that waiting nodes do not have to poll frequently."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

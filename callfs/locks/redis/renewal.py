@@ -1,7 +1,5 @@
 """Renews the leases that a node holds in Redis, and detects those that have expired."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from twisted.internet.defer import Deferred

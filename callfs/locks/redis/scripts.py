@@ -6,8 +6,6 @@ sorted set, ordered by arrival, and keeps the ticket alive by polling. A ticket 
 dropped, so a node that dies while queued does not block the others. All times are on the server's clock.
 """
 
-from __future__ import annotations
-
 from callfs.redis.pool import Script
 
 _COMMON = """

@@ -9,8 +9,6 @@ lost. Its holder is not interrupted, because a lock only avoids wasted work and 
 correctness.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredList

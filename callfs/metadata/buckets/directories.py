@@ -1,7 +1,5 @@
 """The commands that create buckets, and that add and remove the directories within them."""
 
-from __future__ import annotations
-
 from callfs.metadata.commands import Command, CreateDirectory
 from callfs.metadata.features import Feature
 from callfs.model import Inode, Preconditions, Principal

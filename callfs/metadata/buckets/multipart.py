@@ -9,8 +9,6 @@ A *resumable* upload belongs to a tus client, and is invisible to the S3 API. It
 bucket, and its parts can only be appended. If it is only for concatenation, its path is that of the root.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

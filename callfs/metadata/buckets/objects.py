@@ -5,8 +5,6 @@ The S3 view of inodes: buckets, entity tags and implicit directories.
 checksum, separated by spaces. Copies keep both, and a write through another front end drops them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The ``:parts`` attribute: the part sizes of an object that was uploaded in parts, such as ``8388608*12,100``."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import groupby
 

@@ -6,8 +6,6 @@ file it is a *seal*: a digest of the bucket's token, the key, the file, its cont
 of the entries along its path. A copy, an overwrite, a move or a restore therefore voids the seal for good.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@ The settings of a bucket that only some requests need: CORS rules, lifecycle rul
 Each is a record, so that it is not read with every path. The bucket's ``:settings`` attribute lists their names.
 """
 
-from __future__ import annotations
-
 from callfs.metadata.commands import Command
 from callfs.metadata.features import Feature
 from callfs.metadata.records import RecordKind

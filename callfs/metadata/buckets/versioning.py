@@ -14,8 +14,6 @@ Records are indexed by path, and a tree operation cannot write one per file. Ver
 operations.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 from collections.abc import Sequence

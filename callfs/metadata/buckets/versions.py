@@ -1,7 +1,5 @@
 """The commands that configure a bucket's versioning, and that delete and change single versions."""
 
-from __future__ import annotations
-
 import msgspec
 
 from callfs.metadata.buckets.versioning import DefaultRetention, Period

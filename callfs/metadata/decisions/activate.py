@@ -1,7 +1,5 @@
 """The decision for ``Activate``, which converts format 2's values in the root inode to records."""
 
-from __future__ import annotations
-
 import msgspec
 
 from callfs import paths

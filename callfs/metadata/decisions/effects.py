@@ -4,8 +4,6 @@ Effects: the changes that a decision instructs a store to make.
 A store applies a decision's effects in order and atomically, in one transaction.
 """
 
-from __future__ import annotations
-
 from typing import Any, assert_never
 
 import msgspec

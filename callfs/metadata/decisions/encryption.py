@@ -1,7 +1,5 @@
 """The decision for ``SetEncryption``."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from callfs import paths

@@ -7,8 +7,6 @@ same order. A store without interactive transactions prefetches the facts, and a
 still hold.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

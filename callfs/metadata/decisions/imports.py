@@ -6,8 +6,6 @@ daemons refuse to open it or register with it. The last step clears the mark and
 source store.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from callfs import paths

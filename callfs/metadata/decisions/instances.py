@@ -1,7 +1,5 @@
 """Decisions that register nodes, mark them as draining and unregister them."""
 
-from __future__ import annotations
-
 import msgspec
 
 from callfs import paths

@@ -4,8 +4,6 @@ Decisions for WebDAV locks and copy markers before rules version 3, which kept b
 Raft nodes replay old log entries, so the behavior of these functions must never change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

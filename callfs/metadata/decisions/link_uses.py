@@ -10,8 +10,6 @@ for a small file can be everything although nothing arrived. A use counts in any
 - The interrupted responses add up to :data:`MAX_INTERRUPTED_SIZES` times the file's size.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Decisions that issue, consume, claim and revoke share links."""
 
-from __future__ import annotations
-
 import msgspec
 
 from callfs import paths

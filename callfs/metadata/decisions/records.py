@@ -1,7 +1,5 @@
 """The decision for ``WriteRecords``."""
 
-from __future__ import annotations
-
 from callfs.errors import BadRequest, Conflict
 from callfs.metadata.commands import MAX_RECORD_WRITES, WriteRecords
 from callfs.metadata.decisions.effects import Decision

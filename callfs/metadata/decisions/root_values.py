@@ -5,8 +5,6 @@ Before rules version 3, these included all WebDAV locks and copy markers. They a
 has older nodes, when older log entries are replayed, and when they are converted to records.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 
 import msgspec

@@ -5,8 +5,6 @@ A command that is listed here needs no code in any store. The commands in :data:
 decision: they are never rejected, and each store implements them with a few set-based statements.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import Any

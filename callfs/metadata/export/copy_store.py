@@ -5,8 +5,6 @@ An import is a sequence of short transactions, and daemons refuse to open the st
 last step, every record is read back and compared with the export.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Parses an export and rejects a file that is incomplete or that no store could have written."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from types import MappingProxyType
@@ -206,7 +204,7 @@ class ExportReader:
     def _is_end(self, line: bytes) -> bool:
         try:
             return isinstance(_decode(line), End)
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             return False
 
     def _decode_line(self, line: bytes) -> Header | Record | End:
@@ -370,7 +368,7 @@ def _history_problem(record: InodeRecord) -> str | None:
     try:
         if RETAINED in inode.headers:
             paths.canonical(retained_of(inode).path, MAX_LINE_BYTES)
-    except (msgspec.DecodeError, InvalidPath):
+    except msgspec.DecodeError, InvalidPath:
         return "invalid retained item"
     try:
         lineage_of(inode)

@@ -12,8 +12,6 @@ that:
 :mod:`callfs.fs.history.stranded` makes one exception, for the owners of files in a closed directory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

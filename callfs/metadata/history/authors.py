@@ -9,8 +9,6 @@ A moved inode names the trace of its last move, whose entry names the one before
 replaced an entry is in :class:`callfs.metadata.history.items.Retained`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The totals of recent early purges, for the status. Their transactions update them, so no purge is missed."""
 
-from __future__ import annotations
-
 import msgspec
 
 from callfs.metadata.history.policy import SECOND

@@ -8,8 +8,6 @@ The firm directory also holds the noncurrent versions and the multipart uploads 
 maintain content cover them. They are not part of the history that users list, restore and purge.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 from collections.abc import Sequence

@@ -9,8 +9,6 @@ where an item belongs.
 An editor saves a file by putting a new one in its place. All files in such a series are one *document*.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Sequence
 

@@ -6,8 +6,6 @@ Clients can set the mtime, so a period starts when the blob was written. Restori
 A tree is restored in one step, so its entries inherit the gaps between the periods of their ancestors.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

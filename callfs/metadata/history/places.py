@@ -5,8 +5,6 @@ An item records the IDs of its ancestors, and belongs below the deepest one that
 history too, the same rule applies to it. An earlier version belongs to the newest file of its document.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

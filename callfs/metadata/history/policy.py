@@ -5,8 +5,6 @@ A top-level directory with ``firm`` is *protected*. Its ``keep`` then applies to
 overwrites. No directory above it can be moved or removed, so the protection cannot be bypassed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from functools import lru_cache
 from typing import NamedTuple

@@ -5,8 +5,6 @@ They show what a member could read before being shut out; see :mod:`callfs.fs.hi
 recorded, and only the latest periods. Any other time counts as one without access.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ A trace has no content. It tells a rollback what to move back, or what it cannot
 item would have. Its entry has the form of an item, so that it is found and judged by the same rules.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Sequence
 

@@ -5,8 +5,6 @@ Until its COMMIT is sent, a command can be abandoned and is then guaranteed not 
 server knows the outcome. If the response is lost, the outcome is looked up by command ID.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -7,8 +7,6 @@ that also cover a batch. A command that is rejected, or whose batch fails withou
 Other kinds of commands can overtake a queued deletion. Once it has left the queue, it cannot be canceled.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress

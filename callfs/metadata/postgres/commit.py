@@ -15,8 +15,6 @@ mistake a deleted row for a command that was never applied. Its own clocks may h
 an attempt is measured on the server's clock.
 """
 
-from __future__ import annotations
-
 import math
 import typing
 from typing import Any

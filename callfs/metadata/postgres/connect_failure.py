@@ -6,8 +6,6 @@ and ``PQping`` cannot tell "too many connections" from a wrong password. The att
 libpq set to report SQLSTATEs in place of the server's messages.
 """
 
-from __future__ import annotations
-
 import ctypes
 import re
 import select

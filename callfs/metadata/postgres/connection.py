@@ -1,7 +1,5 @@
 """The connection type, aborting a connection, and the adaptation of shared SQL to PostgreSQL."""
 
-from __future__ import annotations
-
 import os
 import re
 import socket
@@ -24,7 +22,7 @@ def abort_connection(connection: Connection) -> None:
     try:
         with socket.socket(fileno=os.dup(connection.fileno())) as duplicate:
             duplicate.shutdown(socket.SHUT_RDWR)
-    except (OSError, psycopg.Error):
+    except OSError, psycopg.Error:
         return  # already broken
 
 

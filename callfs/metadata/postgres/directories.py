@@ -6,8 +6,6 @@ A command holds only a shared lock on its ancestors. It therefore changes a coun
 and after, exactly if the decision assumed so. Rows are processed in ID order to avoid deadlocks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 
 from callfs.metadata.decisions.effects import Effect, SetForeignCount, TouchDirectory

@@ -1,7 +1,5 @@
 """Parses ``metadata_store.dsn`` and keeps its secrets out of all messages."""
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Mapping

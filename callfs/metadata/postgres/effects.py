@@ -4,8 +4,6 @@ Translates a decision's effects into SQL statements.
 A statement that guards against write conflicts specifies how many rows it must match.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import groupby
 from types import MappingProxyType

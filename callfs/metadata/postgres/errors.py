@@ -1,7 +1,5 @@
 """Classifies PostgreSQL errors (https://www.postgresql.org/docs/current/errcodes-appendix.html)."""
 
-from __future__ import annotations
-
 import psycopg
 
 from callfs.errors import CallFSError, InsufficientStorage, InternalError, MetadataUnavailable

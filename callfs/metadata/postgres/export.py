@@ -1,7 +1,5 @@
 """Exports a consistent snapshot of the PostgreSQL store."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import closing
 from itertools import chain
@@ -72,7 +70,7 @@ class Export:
                     return
 
 
-def _records(connection: Connection) -> Generator[Sequence[Record], None, None]:
+def _records(connection: Connection) -> Generator[Sequence[Record]]:
     """Yield all records in export order."""
     root = lookup.get(connection, paths.ROOT)
     assert root is not None

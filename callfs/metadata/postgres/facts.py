@@ -1,7 +1,5 @@
 """Supplies the facts for a decision from the PostgreSQL store, inside the command's transaction."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from callfs import paths

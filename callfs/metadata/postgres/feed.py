@@ -12,8 +12,6 @@ A long transaction, such as an export or ``pg_dump``, slows the feed, because Po
 meanwhile.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import psycopg

@@ -5,8 +5,6 @@ libpq tries the hosts in their given order, so one that hangs would delay every 
 Here a host that has failed goes to the end. Everything in this module blocks.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence

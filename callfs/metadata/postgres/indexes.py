@@ -1,7 +1,5 @@
 """Creates and queries the indexes of :mod:`callfs.metadata.sql.indexes`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import psycopg

@@ -9,8 +9,6 @@ All commands take their locks in key order, which rules out deadlocks between th
 unrelated commands wait for each other.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ Inode lookups in the PostgreSQL store: by path (down from the root) or by ID (up
 Each lookup is a single statement and therefore sees one consistent snapshot, even if it covers two paths.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Creates, upgrades or validates the tables of the PostgreSQL store. The first node to start does the work."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from importlib import resources
 

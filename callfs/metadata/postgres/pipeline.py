@@ -7,8 +7,6 @@ therefore overrides private methods of psycopg, whose minor version is pinned. l
 exceeds its buffer, but writes the pieces in immediate succession.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, TypeVar, cast

@@ -8,8 +8,6 @@ unresponsive. A connection that was aborted, broke or leads to a read-only serve
 ``psycopg_pool`` and ``adbapi`` are not used, because they do not abort abandoned operations.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 from collections.abc import Callable

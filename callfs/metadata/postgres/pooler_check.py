@@ -1,7 +1,5 @@
 """Detects a connection pooler, such as PgBouncer, that does not preserve sessions or has too few connections."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from contextlib import closing
@@ -52,7 +50,7 @@ def check_sessions(connection: Connection, connect: Callable[[Attempt], Connecti
                 if _backend_pid(connection) == _backend_pid(other):
                     raise StoreUnusable(NO_SESSIONS)
             attempt.end()
-    except (psycopg.OperationalError, Cancelled):
+    except psycopg.OperationalError, Cancelled:
         text = "the metadata database has only one connection for this node: {cause}"
         _log.warn(text, event="metadata_connections_short", cause=TOO_FEW_CONNECTIONS)
     finally:

@@ -5,8 +5,6 @@ Connections are in autocommit mode, so a single statement sees everything that a
 (READ COMMITTED). A query that needs several statements takes a snapshot (REPEATABLE READ).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from itertools import islice

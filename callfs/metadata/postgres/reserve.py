@@ -5,8 +5,6 @@ A deletion writes rows too, so it fails on a full disk. Dropping a table returns
 not part of the schema, and nothing depends on their presence.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from psycopg import errors

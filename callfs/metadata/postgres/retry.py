@@ -1,7 +1,5 @@
 """Runs operations on the PostgreSQL server with a timeout, and retries them if the connection is lost."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator
 from typing import Any, TypeVar

@@ -1,7 +1,5 @@
 """The queries of a search in the PostgreSQL store. Directories are read in batches, to save round trips."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from itertools import islice
 from typing import Any

@@ -5,8 +5,6 @@ A COMMIT then waits indefinitely. No timeout applies to it, and its session rema
 If the wait is canceled or the server restarts, the transaction becomes visible although no standby has it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from psycopg.errors import Diagnostic

@@ -1,7 +1,5 @@
 """Sends the changes of a command to the PostgreSQL server in one round trip."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterator, Sequence
 from typing import Any

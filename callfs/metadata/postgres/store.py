@@ -1,7 +1,5 @@
 """A metadata store in a PostgreSQL database that any number of nodes can share."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any, TypeVar

@@ -13,8 +13,6 @@ The transaction is READ COMMITTED. Three mechanisms keep its decision valid:
 On a write conflict, a guard or a constraint fails and the command is decided again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from types import MappingProxyType
@@ -183,7 +181,7 @@ def _decide_batch(batch: Batch, rules: int, connection: Connection) -> Change:
         facts.rules, facts.counts = rules, counts
         try:
             decision = _decide_under_locks(command, facts, command.locks())
-        except (CallFSError, NeedsLock, NotReadYet):
+        except CallFSError, NeedsLock, NotReadYet:
             results.append(None)
             continue
         results.append(msgspec.msgpack.encode(decision.result))

@@ -5,8 +5,6 @@ Directories are read in batches rather than one by one, because most are small a
 the rows.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from itertools import islice

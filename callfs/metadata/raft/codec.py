@@ -30,8 +30,6 @@ Format 3 also adds tags, user metadata, storage policies, the layout index, acco
 and the S3 API. Locks and copy markers become records, and goals replace the replication queue.
 """
 
-from __future__ import annotations
-
 import typing
 from collections.abc import Iterator, Mapping
 from types import MappingProxyType
@@ -130,7 +128,7 @@ def encode_error(error: CallFSError) -> bytes:
     retry = error.retry_after_seconds if isinstance(error, RetryableError) else None
     try:
         return _encode(_Outcome(_EncodedError(error.code, error.message, retry, error.details), None))
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         # The details are only informational, so a failure to encode them must not halt the state machine.
         return _encode(_Outcome(_EncodedError(error.code, error.message, retry, {}), None))
 

@@ -1,7 +1,5 @@
 """Executes the log's commands on a node's copy of the replicated state."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress

@@ -5,8 +5,6 @@ Client sessions, which ensure that a command takes effect once even if it appear
 all nodes agree regardless of how they batch entries.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable
 

@@ -5,8 +5,6 @@ The main process is the cluster member. It proposes the workers' commands, and n
 is recent enough for a read. Workers read the database file directly.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import struct
 from pathlib import Path

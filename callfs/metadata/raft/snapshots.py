@@ -1,7 +1,5 @@
 """Snapshots of the replicated state, for nodes that are too far behind to catch up from the log."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import sqlite3

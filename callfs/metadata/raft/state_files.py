@@ -6,8 +6,6 @@ state never overwrites the old one. It is placed next to it, and the pointer is 
 state is complete and durable.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import sqlite3

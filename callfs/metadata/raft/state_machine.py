@@ -6,8 +6,6 @@ because the Raft log is. After a power failure the state reflects some earlier e
 the log.
 """
 
-from __future__ import annotations
-
 import errno
 import sqlite3
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The metadata store that is replicated among the nodes of a cluster with Raft."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Sequence
 from contextlib import suppress

@@ -13,8 +13,6 @@ The outcome of a step depends only on the state before it. Steps can therefore b
 entries are being replicated, so that the outcomes are ready as soon as a quorum has stored them.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path

@@ -32,8 +32,6 @@ after an hour. A process that was paused for that long (SIGSTOP, a suspended mac
 expired. The server's clock decides this, because the process's own clock may have been paused too.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Encodes a decision's effects, and maintenance commands, as arguments for ``effects.lua``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any

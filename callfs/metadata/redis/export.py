@@ -5,8 +5,6 @@ Redis has no snapshots for readers, so while an export runs, commands save each 
 The snapshot expires if the export pauses for five minutes, and the export then fails.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Supplies the facts for a decision from the reply of a single script."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from callfs import paths

@@ -1,7 +1,5 @@
 """Read queries of the Redis store. Each script call sees one consistent state and changes nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 

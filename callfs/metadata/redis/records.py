@@ -9,8 +9,6 @@ opaque part can exceed what two bytes can express, because a format 2 root holds
 hex digits are stored as 16 bytes.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator, Sequence
 from typing import Any, assert_never

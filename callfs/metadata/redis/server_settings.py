@@ -5,8 +5,6 @@ For example, ``appendfsync everysec`` can lose a second of changes. The daemon c
 them, only if its user may run ``CONFIG``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from twisted.logger import Logger

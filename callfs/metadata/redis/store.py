@@ -5,8 +5,6 @@ A metadata store in a Redis server that any number of nodes can share.
 keys and records. All reads and writes go through scripts, each of which sees and leaves a consistent state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 

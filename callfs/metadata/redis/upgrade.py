@@ -4,8 +4,6 @@ Upgrades a store to the current format. Formats 1 and 2, which kept a list of al
 ``lua/upgrade.lua`` performs the steps. Each step is atomic, and the state between steps survives a crash.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Awaitable, Callable, Iterator
 

@@ -4,8 +4,6 @@ The indexes that only make lists faster. They are not part of a schema version, 
 An index is created if its name is missing, so a changed definition needs a new name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from callfs.metadata.history.items import HIDDEN_DIRECTORIES, Kind

@@ -1,7 +1,5 @@
 """Reads the queues and the record table of an SQL store in pages, for an export."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterator, Sequence
 from typing import Any
 
@@ -35,7 +33,7 @@ Pages = Callable[[str], Iterator[Sequence[_Row]]]
 """A function that yields a query's rows in pages of :data:`PAGE_ROWS`."""
 
 
-def queue_pages(pages: Pages) -> Generator[Sequence[Record], None, None]:
+def queue_pages(pages: Pages) -> Generator[Sequence[Record]]:
     """Yield pages of all records except inodes, in export order."""
     queries: tuple[tuple[str, Callable[[_Row], Record]], ...] = (
         (_LINKS, lambda row: LinkRecord(link=link_from_row((row[0], unpack_id(row[1]), *row[2:])))),

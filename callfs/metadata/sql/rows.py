@@ -1,7 +1,5 @@
 """Conversion between the rows of the SQL stores and frozen values."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache

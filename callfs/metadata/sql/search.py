@@ -6,8 +6,6 @@ string, and the traversal takes one step per directory instead of one per entry.
 names that match, and the database applies the other criteria to those. There is no index for writes to maintain.
 """
 
-from __future__ import annotations
-
 import itertools
 from bisect import bisect_left, bisect_right
 from collections import defaultdict

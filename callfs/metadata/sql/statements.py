@@ -5,8 +5,6 @@ Dialect-specific SQL lives with each store: aggregating replicas into one column
 The invariants are queries that find violations, and ``fsck`` runs them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from callfs.model import FIRM_ID, HISTORY_ID, REMOVED_INODE_ID

@@ -10,8 +10,6 @@ A walk does not descend into directories whose paths are too long. :func:`walk_a
 them, so a tree of any depth needs little memory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple
 

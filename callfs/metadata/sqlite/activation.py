@@ -1,7 +1,5 @@
 """The switch of a database from format 2 to format 3."""
 
-from __future__ import annotations
-
 import sqlite3
 
 from callfs.metadata.commands import Activate

@@ -5,8 +5,6 @@ A database with these additions still has schema 4 until format 3 is activated. 
 versions can exchange snapshots.
 """
 
-from __future__ import annotations
-
 import sqlite3
 
 from callfs.metadata.sql.indexes import definitions

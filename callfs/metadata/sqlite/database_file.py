@@ -1,7 +1,5 @@
 """The database file: locking, schema validation and upgrades, and connections."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """Diagnoses SQLite errors from the state of the database's disk, and releases reserved space when it is full."""
 
-from __future__ import annotations
-
 import sqlite3
 from pathlib import Path
 

@@ -12,8 +12,6 @@ The short path for reads cannot use a thread. In the third case, it may still qu
 wholly in memory.
 """
 
-from __future__ import annotations
-
 import math
 import resource
 import threading

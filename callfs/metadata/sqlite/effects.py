@@ -1,7 +1,5 @@
 """Applies the effects of a decision to the SQLite store."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import Any

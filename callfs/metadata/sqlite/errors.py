@@ -1,7 +1,5 @@
 """Classifies SQLite errors (https://www.sqlite.org/rescode.html) and converts them to client-facing errors."""
 
-from __future__ import annotations
-
 import sqlite3
 
 from callfs.errors import CallFSError, InsufficientStorage, MetadataUnavailable

@@ -1,7 +1,5 @@
 """Provides the facts for decisions, inside a transaction of the SQLite store."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from callfs import paths

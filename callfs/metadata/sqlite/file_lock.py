@@ -1,7 +1,5 @@
 """The lock file that gives one process exclusive write access to a database."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """Recomputes the foreign entry counts of all directories, deepest first, after an upgrade or an import."""
 
-from __future__ import annotations
-
 import sqlite3
 
 from callfs.metadata.sqlite.rows import ROOT

@@ -5,8 +5,6 @@ On a full disk, only commands that add nothing are applied, using space that is 
 free space, especially file removals, are therefore never rejected for lack of space.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any

@@ -5,8 +5,6 @@ Every statement is run to completion (``fetchall``). An unfinished statement wou
 the write-ahead log from being reset. Only an export holds a snapshot for long.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import sqlite3

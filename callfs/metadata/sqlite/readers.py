@@ -1,7 +1,5 @@
 """Runs queries on dedicated read connections: one on the reactor thread, the others in thread pools."""
 
-from __future__ import annotations
-
 import sqlite3
 import threading
 import time
@@ -135,7 +133,7 @@ class Readers:
             return None
         try:
             return lookups.waits.run(now, query, self._inline, args, count)
-        except (sqlite3.Error, ValueError):  # the latter is a row that cannot be decoded
+        except sqlite3.Error, ValueError:  # the latter is a row that cannot be decoded
             return None  # the ordinary query will meet the error again, and report it
 
     def page(self, limit: int, query: Query[Sequence[T]], *args: Any) -> Deferred[Sequence[T]]:

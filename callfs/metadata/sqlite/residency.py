@@ -7,8 +7,6 @@ The files are mapped only for ``mincore``, and never read. Python's ``mmap`` is 
 closing any descriptor of a database releases the locks that SQLite holds on it in this process.
 """
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 import os

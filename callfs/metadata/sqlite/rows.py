@@ -1,7 +1,5 @@
 """Conversion between the rows of the SQLite store and frozen values."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

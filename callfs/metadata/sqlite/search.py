@@ -1,7 +1,5 @@
 """The queries of a search in the SQLite store."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The SQLite store in a worker, which reads the database directly and forwards commands to the main process."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, TypeVar
 

@@ -5,8 +5,6 @@ A tree is identified by its top inode. A path is resolved from the root down, on
 is found by following its parents up to the root.
 """
 
-from __future__ import annotations
-
 from callfs.metadata.selections import Selection
 from callfs.metadata.sql.indexes import conditions, index_of
 from callfs.metadata.sql.search import IS_CLOSED

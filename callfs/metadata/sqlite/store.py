@@ -1,7 +1,5 @@
 """The single-node metadata store, backed by an SQLite database."""
 
-from __future__ import annotations
-
 import dataclasses
 import os
 import sqlite3
@@ -253,7 +251,7 @@ class SqliteStore(StoreReads):
         """Return whether the database can store more small files without growing."""
         try:
             return self._readers is not None and self._readers.run_sync(has_free_pages)
-        except (MetadataUnavailable, sqlite3.Error):
+        except MetadataUnavailable, sqlite3.Error:
             return False
 
     def free_page_bytes(self) -> Deferred[int]:

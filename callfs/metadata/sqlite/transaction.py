@@ -1,7 +1,5 @@
 """Applies commands inside an SQLite transaction: gathers facts, runs the decision, and applies its effects."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from bisect import bisect_right

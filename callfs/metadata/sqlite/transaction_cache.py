@@ -5,8 +5,6 @@ The commands of a batch often add entries to the same few directories. The resul
 those directories are kept here and written once, at the end.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from bisect import bisect_left
 from collections.abc import Iterable, Mapping, Sequence

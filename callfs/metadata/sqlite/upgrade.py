@@ -5,8 +5,6 @@ The new database is written next to the old one and renamed over it at the end. 
 restarts from the intact old database.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import stat

@@ -20,8 +20,6 @@ Commands come from the reactor thread, or from the node's other processes throug
 writer thread reads from those sources and replies to them itself.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import sqlite3

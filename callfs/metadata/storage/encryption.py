@@ -1,7 +1,5 @@
 """The root's ``:encryption`` attribute: the keys that the store has used, and the one for new content."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 import msgspec

@@ -9,8 +9,6 @@ One wrapper around all decisions maintains the index in the same transaction. A 
 that have a replica, shards, a pin or damage.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from collections import Counter

@@ -1,7 +1,5 @@
 """The storage policy of a directory. Each field is inherited from the nearest ancestor that sets it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from functools import lru_cache

@@ -4,8 +4,6 @@ A file's ``:stored`` attribute: its goal, its damage marks and the age of its co
 The goal is stored with the file, so nodes with different settings cannot undo each other's work.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 import msgspec

@@ -4,8 +4,6 @@ The nodes that have a disk: their zones, kept in the root inode, and the state o
 Decisions read the root anyway, so they can check a write against the topology without another query.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 import msgspec

@@ -4,8 +4,6 @@ Records of the walks that bring the goals below a directory up to date. Each is 
 A policy change or a directory move only writes such a record, so neither depends on the size of the tree.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from callfs.metadata.records import DropRecords, RecordKind, SetRecord, key_range

@@ -6,8 +6,6 @@ one copy of each replicated file and k shards of each erasure-coded file. Blobs 
 relocating a file does not make the next backup fetch it again. An encrypted backup uses an HMAC of it instead.
 """
 
-from __future__ import annotations
-
 import os
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -243,7 +241,7 @@ class ClusterBackup(UnfinishedBackup):
                 await jobs.run(file.close)
                 if await jobs.run(self._blobs.adopt, by_digest(blob), Path(file.name)):
                     return True
-        except (BlobMissing, BlobDamaged, ContentLost):
+        except BlobMissing, BlobDamaged, ContentLost:
             pass
         except BlobArchived as error:
             self.archived[path] = error.storage_class

@@ -5,8 +5,6 @@ The process only saves time. If it finds any problem or fails, the backup verifi
 It has no encryption keys, so it is not used for a store that has any.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import select

@@ -1,7 +1,5 @@
 """A point-in-time backup of the metadata and of one node's content, taken while the daemon runs."""
 
-from __future__ import annotations
-
 import os
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress

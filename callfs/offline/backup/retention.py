@@ -8,8 +8,6 @@ Sequence numbers order the backups, and dates only group them. A wrong clock inv
 real ones. A rule therefore keeps spare periods while its backups show that the clock has jumped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from datetime import datetime, tzinfo
 

@@ -12,8 +12,6 @@ The last complete backup also stays while newer ones omit the content on other n
 that, the content in S3.
 """
 
-from __future__ import annotations
-
 import hmac
 import os
 import shutil

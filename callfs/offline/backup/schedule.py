@@ -11,8 +11,6 @@ read if the position is unknown, or if damage was found since the previous backu
 The position is in the file ``verify-<node>.position``, beside the backups.
 """
 
-from __future__ import annotations
-
 import os
 import zlib
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Finds content in backups by its SHA-256, so that neither renames nor new blob IDs and keys matter."""
 
-from __future__ import annotations
-
 import os
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence, Set

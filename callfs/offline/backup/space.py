@@ -4,8 +4,6 @@ Estimates the room that the next backups need, and how many old ones must go for
 The estimates only produce warnings and advice. No backup is ever removed because of them.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

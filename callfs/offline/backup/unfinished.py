@@ -1,7 +1,5 @@
 """The directory in which a backup is assembled, from locking it to giving it its final name."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

@@ -1,7 +1,5 @@
 """``callfs backup --verify``: checks existing backups against their checksums, without a node or configuration."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Set
 from contextlib import suppress

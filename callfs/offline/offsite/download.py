@@ -5,8 +5,6 @@ Restic 0.14 cannot resume, and an interrupted restic leaves files that have the 
 download therefore verifies what it finds against the backup's metadata, and asks restic only for the rest.
 """
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """The tags that hold a snapshot's line and position. Each is short, because restic lists them in a table."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from callfs.fs.changes.position import Epoch, Point, Position

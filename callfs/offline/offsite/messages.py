@@ -5,8 +5,6 @@ Its exit status and its last line are the same for damage as for a refused downl
 of its own: a mismatch or a missing file.
 """
 
-from __future__ import annotations
-
 import re
 
 _MISSING = r"does(n't| not) exist|no such file|(?<![\w:./])404(?![\w.,/])|Not ?Found"

@@ -1,7 +1,5 @@
 """The description of a restic repository: restic's own environment variables, in a file that a shell can source."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex
@@ -97,7 +95,7 @@ def read_variables(path: Path) -> dict[str, str]:
         text = to_utf8(data).decode()
     except OSError as error:
         raise CommandFailed(f"cannot read {path}: {error.strerror}") from None
-    except (UnicodeError, UnknownEncoding):
+    except UnicodeError, UnknownEncoding:
         raise CommandFailed(f"{path} is not UTF-8 text") from None
     variables = {}
     for number, line in enumerate(map(str.strip, re.split(r"\r\n?|\n", text)), 1):

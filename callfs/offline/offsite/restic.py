@@ -4,8 +4,6 @@ Runs restic 0.14 or newer. Secrets reach it only through its environment.
 Its cache is ``.offsite-cache`` in the backup directory.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import pwd

@@ -18,8 +18,6 @@ A *stray* is a snapshot that a replaced installation sent after the takeover wit
 does. The owner's rules do not count it.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Sequence
 from contextlib import suppress

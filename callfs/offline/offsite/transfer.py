@@ -1,7 +1,5 @@
 """Sends backups to a restic repository, and checks and expires them there."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Sequence

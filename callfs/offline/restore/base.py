@@ -1,7 +1,5 @@
 """The steps that the restores of node backups and of cluster backups share."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import AsyncIterator, Iterator, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The bucket that a backup is restored to. Objects get their former IDs, so a repeated restore skips them."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import closing
 from typing import TYPE_CHECKING
@@ -132,7 +130,7 @@ class BucketTarget:
             with closing(await self._blobs.open(blob.id)) as reader:
                 async for chunk in iter_chunks(reader):
                     await self._in_thread(hasher.update, chunk)
-        except (BlobMissing, BlobDamaged, ContentLost):
+        except BlobMissing, BlobDamaged, ContentLost:
             return False
         return hasher.digest() == blob.sha256
 

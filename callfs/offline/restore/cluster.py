@@ -1,7 +1,5 @@
 """The restore of a node from a cluster backup."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import AsyncIterator, Container, Sequence
 from itertools import islice

@@ -1,7 +1,5 @@
 """Produces any copy or shard of a file from the content of a backup."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress

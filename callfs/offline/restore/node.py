@@ -1,7 +1,5 @@
 """The restore of a node from its own backup."""
 
-from __future__ import annotations
-
 from contextlib import closing, nullcontext
 from itertools import islice
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Rewrites the metadata of a backup for fewer nodes than it had, for nodes without disks, or for a lost bucket."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The data directory that a backup is restored to."""
 
-from __future__ import annotations
-
 import os
 import secrets
 from collections.abc import Iterable, Mapping
@@ -87,7 +85,7 @@ class RestoreTarget:
     def _read_marker(self) -> Identity | None:
         try:
             return parse_identity(self._marker.read_bytes())
-        except (FileNotFoundError, UnreadableIdentity):
+        except FileNotFoundError, UnreadableIdentity:
             return None
 
     def mark_encrypted(self, fingerprints: Fingerprints) -> None:

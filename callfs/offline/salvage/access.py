@@ -5,8 +5,6 @@ A key, password, group membership, link or webhook that is only in the backup ma
 never comes back. Such a user comes back disabled, which keeps anybody else from getting the name and its files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import filterfalse

@@ -4,8 +4,6 @@ The bucket, as a source of blobs that no file references.
 An object has a path only if it was written with ``backend.s3_labels`` and the path is under about 1,400 bytes.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from contextlib import closing

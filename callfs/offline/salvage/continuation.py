@@ -1,7 +1,5 @@
 """Lets a salvaged store continue its line of backups; see :mod:`callfs.offline.lines`."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterable, Iterator
 from contextlib import suppress

@@ -6,8 +6,6 @@ directories below it, and a later revocation there covers them. Elsewhere, they 
 :mod:`callfs.offline.salvage.recovered_tree`.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Callable
 from contextlib import suppress

@@ -8,8 +8,6 @@ copy under an ID that the writer does not know. The original is quarantined, bec
 database may reference it.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import closing

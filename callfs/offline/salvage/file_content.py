@@ -1,7 +1,5 @@
 """Finds the content of a salvaged file in the database's rows, on the disks, or in the backup. Methods block."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -104,7 +102,7 @@ class ContentFinder:
             )
             copies = [each for role, each in rows.items() if role >= 0]
             blob = replace(copies[0], replicas=tuple(copies[1:]), shards=shards)
-        except (LookupError, ValueError, msgspec.DecodeError):
+        except LookupError, ValueError, msgspec.DecodeError:
             return None
         is_partial = isinstance(blob.placement, ErasurePlacement) and len(shards) < blob.placement.total_shards
         if needs_all and is_partial and "blobs" in self._remains.incomplete:

@@ -5,8 +5,6 @@ They move to a directory whose name ends in ``salvaging``. A marker in it says t
 database at the configured path is the new one. The directory gets its final name when the new store is complete.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import sqlite3
@@ -88,7 +86,7 @@ class Original:
                 if not additions.lacks_records(connection):
                     queries.export(connection, lambda _records: None)
                 return str(connection.execute("SELECT id FROM store").fetchall()[0][0])
-        except (sqlite3.Error, StoreUnusable, ValueError, LookupError, TypeError, msgspec.DecodeError):
+        except sqlite3.Error, StoreUnusable, ValueError, LookupError, TypeError, msgspec.DecodeError:
             return None
 
     def set_aside(self) -> None:

@@ -5,8 +5,6 @@ The format is described in https://sqlite.org/fileformat2.html. Pages have no ch
 is detected. The file is never written.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from collections.abc import Iterator

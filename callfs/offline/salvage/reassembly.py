@@ -1,7 +1,5 @@
 """Verification of an erasure-coded file whose metadata is lost, from the shards that were found on the disks."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress

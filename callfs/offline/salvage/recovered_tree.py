@@ -9,8 +9,6 @@ Labels have no modes, so everything is private. A home belongs to its user, and 
 several users to root. Grants then lead each writer to their files: see :meth:`RecoveredTree._access_to`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 import threading

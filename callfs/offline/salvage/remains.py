@@ -1,7 +1,5 @@
 """The readable rows of a damaged database and the records of a backup, indexed for a salvage. Methods block."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, nullcontext

@@ -1,7 +1,5 @@
 """Builds a new metadata store from the rows of a damaged database, a backup, and the labels of the blobs."""
 
-from __future__ import annotations
-
 import math
 import secrets
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """A stopped node's disk, as the source from which lost metadata is rebuilt."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import time

@@ -10,8 +10,6 @@ Only an intact, current row gives access. Three rules follow from that:
 - A retained item is judged by its former ancestors, so it is closed if one of them may be lost.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Callable, Iterator
 from contextlib import suppress

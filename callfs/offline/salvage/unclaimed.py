@@ -1,7 +1,5 @@
 """Turns the unclaimed blobs into files; see :mod:`callfs.jobs.maintenance.fsck_hold`."""
 
-from __future__ import annotations
-
 import hashlib
 import secrets
 from collections.abc import Callable, Iterable, Mapping
@@ -110,7 +108,7 @@ async def adopt_unclaimed(
                 await directories.prepare_for(path, inode.owner)
             if not await fence.adopt(inode, now, partial(_create_file, store, record, path, now)):
                 continue
-        except (BlobMissing, BlobDamaged):
+        except BlobMissing, BlobDamaged:
             problems.append(f"not adopted (its object has changed or is gone; try again): {inode.path}")
         except (
             Conflict,

@@ -1,7 +1,5 @@
 """An HTTP client with a connection pool."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Opens and aborts the connections of the HTTP client."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from typing import Any, TypeVar

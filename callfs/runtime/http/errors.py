@@ -1,7 +1,5 @@
 """Translates the errors of requests that got no response into messages for operators."""
 
-from __future__ import annotations
-
 from OpenSSL import SSL
 from service_identity import CertificateError, VerificationError
 from twisted.internet.defer import CancelledError

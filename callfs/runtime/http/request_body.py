@@ -1,7 +1,5 @@
 """Streams a request body as fast as the connection accepts it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from twisted.internet.defer import CancelledError, Deferred, fail

@@ -1,7 +1,5 @@
 """Receives a response body with back-pressure."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any
 

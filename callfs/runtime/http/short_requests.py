@@ -8,8 +8,6 @@ A proxy may end a body by closing the connection, which looks the same as a trun
 a format that reveals a missing end, such as a JSON object or MessagePack.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Adapts Twisted's agent for treq, which sends the requests to webhook receivers and identity providers."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import Deferred
 from twisted.web.client import Agent
 from twisted.web.http_headers import Headers

@@ -10,8 +10,6 @@ Code that runs on both uses ``local_os`` for descriptors and modes. On POSIX, th
 ======================  ======================================================================
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shlex

@@ -5,8 +5,6 @@ Only the native API can open a name relative to an open directory, as ``openat``
 characters.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import struct

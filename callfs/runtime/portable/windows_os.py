@@ -6,8 +6,6 @@ The functions of :mod:`os` that the client needs, with their POSIX meaning, on W
 - The user ID is 0 for the entries of this user, and 1 for all others.
 """
 
-from __future__ import annotations
-
 import errno
 import io
 import os

@@ -1,7 +1,5 @@
 """The rules of Windows for names, privacy and quoting. They do no I/O, so any system can test them."""
 
-from __future__ import annotations
-
 import errno
 import re
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """Copying of blobs between locations. A copy is streamed and verified, and is either durable or discarded."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Coroutine, Sequence
 from contextlib import closing
 from functools import partial
@@ -37,9 +35,7 @@ from callfs.storage.shards.content import begin_coded
 CHUNK_BYTES = 1 << 20
 
 
-async def iter_chunks(
-    source: IBlobReader | IPartialUpload, span: ByteRange | None = None
-) -> AsyncGenerator[bytes, None]:
+async def iter_chunks(source: IBlobReader | IPartialUpload, span: ByteRange | None = None) -> AsyncGenerator[bytes]:
     """
     Yield a range of ``source`` in chunks, by default its entire content.
 
@@ -156,7 +152,7 @@ async def _commit_verified(
     raise CorruptSource
 
 
-async def read_source(reader: IBlobReader) -> AsyncGenerator[bytes, None]:
+async def read_source(reader: IBlobReader) -> AsyncGenerator[bytes]:
     """
     Yield the entire content in chunks. Its errors differ from those of a target.
 
@@ -165,7 +161,7 @@ async def read_source(reader: IBlobReader) -> AsyncGenerator[bytes, None]:
     try:
         async for chunk in iter_chunks(reader):
             yield chunk
-    except (ContentLost, BlobDamaged):
+    except ContentLost, BlobDamaged:
         raise AllCopiesMissing from None
     except (PeerUnavailable, InsufficientShards) as error:
         raise Unreadable(error.message) from None

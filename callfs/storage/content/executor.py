@@ -8,8 +8,6 @@ The command switches the file only if its pieces are still the ones that were re
 file therefore only waste effort.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import closing
@@ -119,7 +117,7 @@ async def change_layout(
         try:
             former = await former_path(context.metadata, found.path)
             return await _Execution(context, found, former, change, failures).run(principal)
-        except (OutcomeUnknown, InternalError):
+        except OutcomeUnknown, InternalError:
             raise
         except (Unreadable, CallFSError) as error:
             if len(failures) > failed:

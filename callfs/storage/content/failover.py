@@ -5,8 +5,6 @@ All copies are identical, so a reader can switch between any two reads. Each ope
 used last. If that fails or is slow, it also starts on the next copy, and the first success wins.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from typing import TypeVar

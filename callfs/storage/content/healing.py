@@ -5,8 +5,6 @@ Healing is a relocation, so the file keeps its identity, ETag, times, readers an
 history. It stores one whole copy, from which the reconciler rebuilds the other copies or the shards.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import AsyncIterator
 from contextlib import closing

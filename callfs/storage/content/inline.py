@@ -8,8 +8,6 @@ With Raft, each node writes inline content four times, every snapshot includes i
 held in memory.
 """
 
-from __future__ import annotations
-
 from callfs.backends.interfaces import BlobDamaged, BlobMissing, ContentReader, IBlobReader
 from callfs.encryption.inline import from_stored, to_stored
 from callfs.encryption.keys import Keyring

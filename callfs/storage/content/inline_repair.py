@@ -5,8 +5,6 @@ Each Raft node has its own copy of the metadata, so another node may have the co
 rewrites it on all nodes. If no node has it, the same command marks the file, which the status counts as lost.
 """
 
-from __future__ import annotations
-
 import hashlib
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Joining of blobs inside the bucket, and verification of the blobs that the bucket has produced."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """Placement of new content: inline in the metadata store, as whole copies, or as erasure-coded shards."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """A reader that opens its content at the first read, so that a bucket is asked only for the needed range."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from twisted.internet.defer import Deferred, DeferredLock

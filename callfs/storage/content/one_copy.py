@@ -1,7 +1,5 @@
 """Opening of one copy of a blob, wherever it is stored. All reads of content are verified here."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Awaitable, Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """The outcome of a command that publishes blobs, which decides whether they may be deleted."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Sequence
 from typing import TypeVar
 

@@ -1,7 +1,5 @@
 """Opening of blobs. The nearest copy is tried first, with failover to the others."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from twisted.logger import Logger
@@ -79,7 +77,7 @@ async def open_blob(
         if not is_settled(opening):
             opening = with_timeout(opening, timeout_seconds, context.clock, Unreadable)
         return await opening
-    except (BlobMissing, BlobDamaged):
+    except BlobMissing, BlobDamaged:
         raise AllCopiesMissing from None
     except PeerUnavailable as error:
         raise _unreadable(error) from None

@@ -1,7 +1,5 @@
 """Corrects the labels of copies that were written for a path and then not published there."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from twisted.internet.defer import Deferred

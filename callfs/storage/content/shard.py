@@ -1,7 +1,5 @@
 """Reading of a single shard, verified against the checksums of its file's stripes."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from callfs.backends.interfaces import BlobDamaged, BlobMissing, IBlobReader
@@ -30,7 +28,7 @@ async def open_shard(context: StorageContext, inode: Inode, shard: Shard) -> IBl
         raise PeerUnavailable(f"{inode.path} was replaced while its shard was being opened")
     try:
         reader = await BackendShardStorage(context).open(shard, 0)
-    except (BlobMissing, BlobDamaged):
+    except BlobMissing, BlobDamaged:
         report_damaged(context, [shard.id])
         raise PeerUnavailable("the shard is missing until it is repaired; use another shard") from None
     if reader.size != shard.size:

@@ -7,8 +7,6 @@ other content therefore matches nothing. Only the SHA-256 proves damage, so it d
 Files above 4 KiB and up to 256 KiB have it. Its value is the CRC-32 as 8 hex digits.
 """
 
-from __future__ import annotations
-
 from callfs.backends.sidecars import CHUNK_BYTES, crc32
 from callfs.metadata.system_attributes import CRC
 from callfs.model import BlobRef, Inode

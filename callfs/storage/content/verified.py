@@ -5,8 +5,6 @@ A blob of a single chunk is checked against its SHA-256, and a larger one agains
 :mod:`callfs.backends.sidecars`.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing, suppress

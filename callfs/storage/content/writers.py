@@ -5,8 +5,6 @@ A location that fails is replaced by the next candidate: before the first byte b
 by copying from the committed data. The write fails only if it cannot reach the minimum that its plan requires.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Collection, Sequence
 from typing import Any
@@ -142,7 +140,7 @@ class CopyWriter:
         backend = context.own_backend(placement) or await context.backend_at(placement)
         try:
             stored = await backend.store(blob_id, data, sha256)
-        except (PeerUnavailable, CancelledError):
+        except PeerUnavailable, CancelledError:
             if context.own_backend(placement) is None:
                 abandon(context, blob_id, placement)
             raise
@@ -156,7 +154,7 @@ class CopyWriter:
     async def _copy_to(self, location: str, copies: Sequence[BlobRef]) -> BlobRef:
         try:
             return (await copy_blob(self._context, self._path, with_copies(copies), placement_at(location))).blob
-        except (CorruptSource, AllCopiesMissing):
+        except CorruptSource, AllCopiesMissing:
             raise _SourceDamaged(f"the new content of {self._path} was damaged on disk; upload it again") from None
         except Unreadable as error:
             raise PeerUnavailable(f"the new content of {self._path} cannot be read back: {error.reason}") from None

@@ -5,8 +5,6 @@ zfec defines the parity format, and no other module imports it. ISA-L, if instal
 several times faster. Both release the GIL while they compute, so call these functions in a thread.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache, lru_cache

@@ -1,7 +1,5 @@
 """The services that erasure coding needs from the file system layer, and the result that it returns."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Multiplies chunks by a matrix over GF(2^8) with Intel's ISA-L, if the system has that library."""
 
-from __future__ import annotations
-
 import ctypes
 import sys
 import threading
@@ -70,7 +68,7 @@ def load() -> ctypes.CDLL | None:
         library = ctypes.CDLL(LIBRARY)
         library.ec_init_tables.argtypes = (c_int, c_int, c_char_p, c_char_p)
         library.ec_encode_data.argtypes = (c_int, c_int, c_int, c_char_p, POINTER(c_char_p), POINTER(c_char_p))
-    except (OSError, AttributeError):
+    except OSError, AttributeError:
         return None
     library.ec_init_tables.restype = library.ec_encode_data.restype = None
     return library

@@ -1,7 +1,5 @@
 """The erasure-coded read path, which reads content from any k of its shards."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The reader for a single shard, which also tracks the shard's health."""
 
-from __future__ import annotations
-
 import enum
 
 from twisted.internet.defer import Deferred

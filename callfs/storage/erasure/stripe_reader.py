@@ -4,8 +4,6 @@ Fetching of a stripe's chunks: the requested ones or, if one is missing, corrupt
 Slowness alone never fails a read. A slow shard is only given a lower priority.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Any
 

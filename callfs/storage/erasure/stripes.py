@@ -5,8 +5,6 @@ Chunks are ``chunk_size`` bytes long, except in the last stripe. That stripe hol
 and padded with zeros.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@ The assessment, which compares each group of the layout index, and the Raft memb
 The functions are pure. :mod:`callfs.jobs.redundancy.status` supplies their input and counts the files.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """A node's view of the cluster, and the pure rules that rank nodes as locations for new pieces."""
 
-from __future__ import annotations
-
 import hashlib
 import math
 from collections import Counter

@@ -4,8 +4,6 @@ The planner, a pure function that returns a better layout for a file, if there i
 It moves a piece only for a strict improvement, so repeated planning always comes to rest.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass

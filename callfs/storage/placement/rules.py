@@ -5,8 +5,6 @@ The functions are pure. They take a blob and return it with different copies, or
 file has at most one copy per location.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Sequence
 from typing import assert_never
 

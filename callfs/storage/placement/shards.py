@@ -1,7 +1,5 @@
 """Assignment of shards to locations."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from typing import TypeVar

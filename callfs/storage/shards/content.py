@@ -1,7 +1,5 @@
 """Reading and writing of erasure-coded content. Shards are blobs, and chunk checksums are in the metadata store."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 
@@ -125,7 +123,7 @@ async def _ensure_min_shards(
                 shards += await rebuild(
                     access, content, dict(zip(missing, map(placement_at, chosen), strict=True)), staged
                 )
-            except (InsufficientShards, InsufficientStorage):
+            except InsufficientShards, InsufficientStorage:
                 if len(staged.failed_placements) in (0, len(usable)):
                     raise
             failed.update(staged.failed_placements)

@@ -1,7 +1,5 @@
 """Labeling of published shards, so that ``callfs fsck --rebuild-metadata`` can reassemble their files."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 from contextlib import suppress
 

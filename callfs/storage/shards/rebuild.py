@@ -1,7 +1,5 @@
 """Rebuilding of missing shards from any k shards with intact chunks."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from functools import partial
 

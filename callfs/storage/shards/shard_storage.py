@@ -1,7 +1,5 @@
 """Access to shards on this node and on its peers."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TypeVar
 

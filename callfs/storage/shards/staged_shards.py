@@ -1,7 +1,5 @@
 """Shards that are being written, each to its own location. A failed shard is dropped and the others continue."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The erasure-coded write path: buffer stripes, encode them in a thread, and send all shards in parallel."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 
 from twisted.internet.defer import Deferred, succeed

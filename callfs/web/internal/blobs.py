@@ -1,7 +1,5 @@
 """Raw access to this node's blobs for its peers, ``/v1/internal/blobs/{id}``."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable
@@ -275,7 +273,7 @@ async def _read_small(backend: IBlobBackend, blob_id: str, size: int) -> bytes |
     try:
         with closing(await backend.open(blob_id)) as reader:
             return await reader.read(0, size) if reader.size == size else None
-    except (BlobMissing, CallFSError):
+    except BlobMissing, CallFSError:
         return None
 
 
@@ -331,7 +329,7 @@ async def _store_whole(backend: IBlobBackend, blob_id: str, request: Request, da
     set_written_path(*from_headers(request.headers))
     try:
         return await shielded(backend.store(blob_id, data))
-    except (BlobTaken, ValueError):
+    except BlobTaken, ValueError:
         with suppress(BlobMissing):
             return await _verify_existing(backend, blob_id, await backend.open(blob_id), _single_chunk(data))
         raise Conflict("another request is storing a blob with this ID") from None

@@ -1,7 +1,5 @@
 """The route through which a node tells its peers how it uses the bucket."""
 
-from __future__ import annotations
-
 import re
 
 from klein import Klein

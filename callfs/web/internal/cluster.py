@@ -1,7 +1,5 @@
 """The metadata cluster API for peers and the CLI, ``/v1/internal/raft``. It is served before the node is ready."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable
 from typing import Any, TypeVar

@@ -1,7 +1,5 @@
 """The API behind ``callfs encryption``: ``/v1/internal/encryption``."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 from dataclasses import asdict
 from typing import Annotated, Any, Literal, Protocol, TypeVar

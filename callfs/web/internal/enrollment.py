@@ -1,7 +1,5 @@
 """The routes from which a new node fetches the cluster's CA and, with a join token, the cluster's secrets."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container
 from datetime import UTC, datetime
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The route at which another node announces erase orders."""
 
-from __future__ import annotations
-
 from klein import Klein
 
 from callfs.jobs.erase.operation import NOTIFY_ROUTE, Eraser

@@ -1,7 +1,5 @@
 """The routes for this node's part of ``/v1/status``, of ``/v1/nodes`` and of the notifications."""
 
-from __future__ import annotations
-
 from klein import Klein
 
 from callfs.jobs.health.inspector import Reports, SelfReport

@@ -1,7 +1,5 @@
 """The API behind ``callfs import``: ``/v1/internal/import``. No route accepts a path on the host or a URL."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Annotated, Any
 

@@ -1,7 +1,5 @@
 """The route at which another node reads inline content from this node's copy of the metadata."""
 
-from __future__ import annotations
-
 from klein import Klein
 
 from callfs.metadata.interfaces import IMetadataStore

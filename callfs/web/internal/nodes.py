@@ -1,7 +1,5 @@
 """The API behind the node and replica administration commands: ``/v1/internal/nodes`` and ``.../replication``."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import asdict
 from typing import Annotated

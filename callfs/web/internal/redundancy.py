@@ -1,7 +1,5 @@
 """The API behind ``callfs redundancy``, ``rebalance``, ``node safe-to-stop`` and ``replication status``."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

@@ -1,7 +1,5 @@
 """The API behind ``callfs repair``: ``/v1/internal/repair``."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

@@ -4,8 +4,6 @@ Browsing of a directory link, ``/download/{token}/{path}``.
 Listings show only names, sizes and times, and are free. Each file, archive or thumbnail is one use of the link.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Annotated, Literal

@@ -5,8 +5,6 @@ The chunks are collected in a partial tus upload of the link's creator, which ha
 file by itself. The last request reads it as the body of an ordinary upload through the link, with all its rules.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing, suppress
 
@@ -204,7 +202,7 @@ class LinkChunkResource:
         try:
             async with single.claimed():
                 stored = await _result_of(single) or await publish()
-        except (InsufficientStorage, QuotaExceeded):
+        except InsufficientStorage, QuotaExceeded:
             await remove()  # the chunks may be what takes the space, and one PUT would then succeed
             raise
         except (*TRANSIENT_ERRORS, ResourceLocked):

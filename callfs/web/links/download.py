@@ -5,8 +5,6 @@ Programs receive the file immediately. Browsers and link preview bots receive a 
 and only the button consumes a use of the link. An interrupted transfer can be resumed.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from klein import Klein

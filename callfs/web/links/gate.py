@@ -1,7 +1,5 @@
 """The steps before a link serves anything: the rate limit, the token and the password. Browsers get pages."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -215,7 +213,7 @@ async def _read_password(request: Request) -> str:
     """Read the password from a URL-encoded form body."""
     try:
         fields = parse_qs((await request.body.read(_MAX_FORM_BYTES)).decode(), max_num_fields=10)
-    except (PayloadTooLarge, ValueError):
+    except PayloadTooLarge, ValueError:
         fields = {}
     if "password" not in fields:
         raise BadRequest("send the password as a URL-encoded form: password=...")

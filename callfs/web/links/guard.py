@@ -1,7 +1,5 @@
 """The rate limits of the link routes, and the masking of errors for a link's anonymous recipients."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -145,7 +143,7 @@ def masked_errors() -> Iterator[None]:
     """Replace the error messages that can name paths and nodes. Server errors keep their code and status."""
     try:
         yield
-    except (FileNotFound, NotADirectory):
+    except FileNotFound, NotADirectory:
         raise LinkNotFound("link not found") from None
     except ServerBusy:
         raise ServerBusy("the server is busy; try again later") from None

@@ -5,8 +5,6 @@ Opening a page never counts as a use. A link with a limited number of uses there
 visitor has asked for previews.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from urllib.parse import quote
 

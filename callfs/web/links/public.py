@@ -1,7 +1,5 @@
 """Public files and directories, without credentials: ``/public/{path}``."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import aclosing
 from itertools import takewhile
@@ -72,7 +70,7 @@ class PublicResource:
             if parse_boolean("preview", request.query("preview")) and wants_page(request):
                 return html_response(gallery.file_page(self._presentation(request), inode, self._trail(chain)))
             return await self._file(request, inode)
-        except (FileNotFound, PermissionDenied, NotADirectory, NotAFile):
+        except FileNotFound, PermissionDenied, NotADirectory, NotAFile:
             raise FileNotFound(f"{request.path} does not exist or is not public") from None
 
     async def _directory(self, request: Request, chain: Sequence[Inode]) -> Response:

@@ -1,7 +1,5 @@
 """The share link management API, ``/v1/links``."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from typing import Annotated, Literal

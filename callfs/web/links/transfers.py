@@ -1,7 +1,5 @@
 """The files and archives that links serve, and the counting of their uses."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from functools import partial
@@ -152,7 +150,7 @@ class LinkTransfers:
         return public | NO_STORE | own
 
 
-async def _with_masked_errors(body: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
+async def _with_masked_errors(body: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
     """Mask the errors of a body. An error before its first chunk becomes the response."""
     async with aclosing(body):
         with masked_errors():

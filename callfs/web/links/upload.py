@@ -1,7 +1,5 @@
 """Uploads into a directory through a share link, ``PUT /download/{token}/{path}``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -190,7 +188,7 @@ def masked_conflicts() -> Iterator[None]:
         raise FileAlreadyExists("a file with this name already exists") from None
     except ResourceLocked as error:
         raise ResourceLocked("the directory is temporarily locked", error.retry_after_seconds) from None
-    except (PermissionDenied, ParentNotADirectory):
+    except PermissionDenied, ParentNotADirectory:
         raise PermissionDenied("a file with this name cannot be stored here") from None
     except Conflict:
         raise Conflict("the directory changed during the upload; send the file again") from None

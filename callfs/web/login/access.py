@@ -1,7 +1,5 @@
 """The checks of who may manage how a user signs in."""
 
-from __future__ import annotations
-
 from callfs.errors import PermissionDenied
 from callfs.web.messages import Request
 from callfs.web.routing import require_administrator

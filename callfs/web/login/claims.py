@@ -1,7 +1,5 @@
 """Decides from a person's claims whether they may sign in, and which groups they get."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from fnmatch import fnmatchcase
 from typing import Any

@@ -1,7 +1,5 @@
 """The front end for the requests that carry a user's password, which must not cross a network unencrypted."""
 
-from __future__ import annotations
-
 import re
 
 from callfs.errors import PermissionDenied

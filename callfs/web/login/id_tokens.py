@@ -1,7 +1,5 @@
 """Verification of ID tokens (OpenID Connect Core 1.0, section 3.1.3.7)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -60,7 +58,7 @@ def _signing_key(token: str, keys: Sequence[Mapping[str, Any]]) -> Any:
         if is_suitable and header.get("kid") in (None, key.get("kid")):
             try:
                 return jwt.PyJWK(dict(key), algorithm)
-            except (jwt.PyJWTError, ValueError, TypeError, KeyError):
+            except jwt.PyJWTError, ValueError, TypeError, KeyError:
                 continue  # the key is malformed, or of another type
     raise _invalid("the provider does not publish its signing key")
 

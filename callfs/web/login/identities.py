@@ -1,7 +1,5 @@
 """Maps the claims of an ID token to a user. The issuer and the subject identify the user, never a name."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Mapping
 from contextlib import suppress

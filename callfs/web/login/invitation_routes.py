@@ -1,7 +1,5 @@
 """Issuing and accepting invitations. The token travels in a URL fragment and in bodies, so no log contains it."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from klein import Klein

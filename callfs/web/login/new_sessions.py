@@ -1,7 +1,5 @@
 """The parts of a sign-in request and its response that all methods share."""
 
-from __future__ import annotations
-
 import re
 from typing import Literal
 

@@ -8,8 +8,6 @@ The browser stores that random secret, from which ``state``, ``nonce`` and the P
 keeps no state, so any node can finish a flow.
 """
 
-from __future__ import annotations
-
 import hmac
 import secrets
 from typing import Annotated

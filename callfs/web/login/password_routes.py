@@ -1,7 +1,5 @@
 """Signing in with a password, signing out, and setting passwords."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from klein import Klein

@@ -1,7 +1,5 @@
 """The client of an OpenID Connect provider: discovery, and the authorization code flow with PKCE."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import math

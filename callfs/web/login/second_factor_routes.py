@@ -1,7 +1,5 @@
 """Setting up, turning off and resetting the second factor."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from klein import Klein

@@ -1,7 +1,5 @@
 """Listing and ending a user's sessions, and revoking the keys and links that would outlive them."""
 
-from __future__ import annotations
-
 from klein import Klein
 from msgspec import Struct
 

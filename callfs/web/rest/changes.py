@@ -1,7 +1,5 @@
 """The change feed: ``/v1/changes/{path}``."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable
 from typing import Annotated, Literal

@@ -1,7 +1,5 @@
 """Erasing a path with its history, uploads and thumbnails: ``/v1/erase/{path}``."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """The grants of directories: ``/v1/grants/{path}``, ``/v1/subjects/{path}`` and ``/v1/shared``."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Annotated, Literal
 

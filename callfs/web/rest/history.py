@@ -4,8 +4,6 @@ The history of entries: ``/v1/history``, ``/v1/rollback``, ``/v1/timeline`` and 
 The routes are separate from ``/v1/files``, because an older node would ignore a version and use the live file.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Annotated, Any, Literal
 

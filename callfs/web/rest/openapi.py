@@ -1,7 +1,5 @@
 """The OpenAPI 3.1 description, which is generated from the route table so that no route can be omitted."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property

@@ -1,7 +1,5 @@
 """The policies of directories: ``/v1/policy/{path}`` and ``/v1/policies``."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from typing import Annotated, Any, Literal
 

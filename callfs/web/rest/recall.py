@@ -1,7 +1,5 @@
 """The recall of content from the bucket: ``/v1/recall/{path}``."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """The health of the cluster and its nodes, for administrators: ``/v1/status`` and ``/v1/nodes``."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Annotated, Any, Literal
 

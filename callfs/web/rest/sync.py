@@ -1,7 +1,5 @@
 """The progress of ``callfs sync`` into a directory: ``/v1/sync/{path}``."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from klein import Klein

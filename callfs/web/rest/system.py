@@ -1,7 +1,5 @@
 """Routes about the daemon itself: health, metrics and its addresses."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Annotated, Any, Literal

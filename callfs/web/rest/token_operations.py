@@ -5,8 +5,6 @@ A write has a response body only with a token, and generated clients cannot pars
 answer a token like a key, so they are described only once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 

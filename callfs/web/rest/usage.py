@@ -1,7 +1,5 @@
 """The usage of files, directories and users."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any
 from urllib.parse import unquote
 

@@ -1,7 +1,5 @@
 """The messages that :mod:`callfs.fs.webhooks.sender` posts, as the OpenAPI description declares them."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from msgspec import Struct

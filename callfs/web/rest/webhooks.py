@@ -1,7 +1,5 @@
 """The management of webhooks, for administrators: ``/v1/webhooks``."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 from klein import Klein

@@ -4,8 +4,6 @@ Access control lists. The only ones are ``private`` and ``public-read``, because
 On an object, ``public-read`` allows downloading it. On a bucket, it allows listing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from callfs.errors import PermissionDenied

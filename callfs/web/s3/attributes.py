@@ -1,7 +1,5 @@
 """The headers that describe an object: parsing them from a write, and formatting them for a read."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Mapping
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Listing, creating and deleting buckets, and the bucket settings that are always unset."""
 
-from __future__ import annotations
-
 import base64
 from contextlib import suppress
 

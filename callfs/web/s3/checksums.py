@@ -1,7 +1,5 @@
 """The checksums that S3 clients send with content, in a header or in a trailer."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from collections.abc import Callable, Mapping, Sequence

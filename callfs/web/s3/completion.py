@@ -1,7 +1,5 @@
 """The checksum options of a multipart upload, and the validation of the part list that completes it."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Mapping, Sequence
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Receiving the body of a request, and verifying every digest that the client declared for it."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import AsyncIterator, Mapping
 from typing import Any

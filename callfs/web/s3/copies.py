@@ -1,7 +1,5 @@
 """CopyObject, and the copy source that it shares with UploadPartCopy."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 from contextlib import aclosing, closing
 from typing import TypeVar

@@ -1,7 +1,5 @@
 """The CORS rules of a bucket, which let web pages on other origins use it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 

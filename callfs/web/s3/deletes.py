@@ -1,7 +1,5 @@
 """DeleteObject and DeleteObjects. Deleting a key that does not exist succeeds, whatever the conditions."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ While the disks are not encrypted, PutBucketEncryption gets 501, and so does con
 the header. GetBucketEncryption then gets 404, because the default is not in force.
 """
 
-from __future__ import annotations
-
 from callfs.metadata.buckets.settings import DEFAULT_ENCRYPTION, has_default_encryption
 from callfs.model import Inode, Level
 from callfs.web.messages import Response

@@ -1,7 +1,5 @@
 """The errors of the S3 API, and the translation of all other errors into them."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from types import MappingProxyType

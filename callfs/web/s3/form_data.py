@@ -1,7 +1,5 @@
 """A streaming reader of the ``multipart/form-data`` body (RFC 7578) of a browser upload."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterable, AsyncIterator
 

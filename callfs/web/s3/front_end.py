@@ -1,7 +1,5 @@
 """The front end of the S3 listener: authentication, dispatch and error responses."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 
 from msgspec.structs import replace

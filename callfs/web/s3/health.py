@@ -5,8 +5,6 @@ MinIO's health checks, which ``mc ready`` and many Compose files request on the 
 ``cluster`` also needs a writable default backend. If a bucket is named ``minio``, the paths are its keys instead.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """Responses to operations that may take longer than clients wait for a first byte."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Coroutine
 from typing import Any
 

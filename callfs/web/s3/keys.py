@@ -5,8 +5,6 @@ Leading slashes are dropped, as in MinIO. Otherwise a key is stored exactly or r
 could lead to another bucket.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import NamedTuple

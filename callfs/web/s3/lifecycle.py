@@ -1,7 +1,5 @@
 """The lifecycle configuration of buckets, and the header that tells when an object expires."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Sequence
 from urllib.parse import quote

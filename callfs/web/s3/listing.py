@@ -1,7 +1,5 @@
 """ListObjects and ListObjectsV2, and the parameters and elements that all listings share."""
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Finding and opening the object that a request or a copy source names."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -63,7 +61,7 @@ async def open_object(request: S3Request, name: ObjectName | None = None, admit:
             return await versioning.open_version(request, path, name.version_id, admit)
         own, public = partial(request.session.open, admit=admit), partial(request.fs.publishing.open, admit=admit)
         return await _own_or_public(request, path, own, public)
-    except (FileNotFound, NotAFile):
+    except FileNotFound, NotAFile:
         raise await _missing(request, name, path) from None
 
 
@@ -91,7 +89,7 @@ async def _own_or_public(
             return await own(path)  # for its error
     try:
         return await own(path)
-    except (FileNotFound, PermissionDenied):
+    except FileNotFound, PermissionDenied:
         if is_in_scope(request.principal, path):
             with suppress(FileNotFound):
                 return await public(path)

@@ -1,7 +1,5 @@
 """The operations of multipart uploads."""
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from collections.abc import Sequence

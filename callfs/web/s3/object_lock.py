@@ -1,7 +1,5 @@
 """Object lock: the configuration of buckets, and the retention periods and legal holds of versions."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from msgspec import UNSET, UnsetType

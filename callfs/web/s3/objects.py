@@ -1,7 +1,5 @@
 """PutObject, GetObject, HeadObject and GetObjectAttributes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """The declaration of operations, and the selection of one by method, target and subresource."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ A read ignores unknown parameters, but no subresource: the client would take an 
 answer. A write accepts only the harmless ones. Otherwise ``DELETE /bucket?unknown`` would delete the bucket.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from callfs.web.s3.errors import S3Error, invalid_argument, not_implemented

@@ -1,7 +1,5 @@
 """Parsing and formatting the bucket policies that CallFS supports: those that let everybody read."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

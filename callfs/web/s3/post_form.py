@@ -1,7 +1,5 @@
 """PostObject: an upload from an HTML form, which a signed policy in the form authorizes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator, Mapping
 from types import MappingProxyType

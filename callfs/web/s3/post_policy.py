@@ -1,7 +1,5 @@
 """The policy of a POST form: the signed document that limits what the form's holder may upload."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re
@@ -70,7 +68,7 @@ def parse_policy(encoded: str) -> PostPolicy:
     try:
         text = base64.b64decode("".join(encoded.split()), validate=True).decode()
         document = json.loads(_STRING_OR_LAST_COMMA.sub(_to_json, text))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise _invalid("it must be JSON in Base64") from None
     if not isinstance(document, dict) or document.keys() != {"expiration", "conditions"}:
         raise _invalid("it needs exactly the properties expiration and conditions")

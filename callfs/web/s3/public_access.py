@@ -1,7 +1,5 @@
 """Bucket policies, the public access block and the object ownership."""
 
-from __future__ import annotations
-
 from callfs.model import Inode, Level
 from callfs.publishing import AccessBlock, Ownership, publication_of
 from callfs.runtime.quantities import size_text

@@ -1,7 +1,5 @@
 """The description of a refused request in the access log."""
 
-from __future__ import annotations
-
 import re
 
 from callfs.telemetry.audit import AuditDetails

@@ -1,7 +1,5 @@
 """An authenticated S3 request, and the services that its operation uses."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The short path for signed GetObject and HeadObject requests; see :mod:`callfs.web.server.http.short_path`."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from callfs.fs.cached_reads import CachedFile, CachedReads

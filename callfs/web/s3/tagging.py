@@ -1,7 +1,5 @@
 """The tags of objects, which are the tags of files in the other front ends, and the tags of buckets."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

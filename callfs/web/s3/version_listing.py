@@ -1,7 +1,5 @@
 """ListObjectVersions."""
 
-from __future__ import annotations
-
 from callfs.fs.buckets.version_listing import Entry
 from callfs.web.compression import compress_listing
 from callfs.web.messages import Response

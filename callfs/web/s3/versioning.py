@@ -1,7 +1,5 @@
 """The versioning of buckets, and the version-specific parts of object operations."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """Writing the XML of responses, and reading that of requests strictly."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

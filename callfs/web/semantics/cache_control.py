@@ -1,7 +1,5 @@
 """The ``Cache-Control`` of a response that is derived from a file, such as a thumbnail (RFC 9111)."""
 
-from __future__ import annotations
-
 import re
 
 from callfs.model import Inode

@@ -11,8 +11,6 @@ with attribute changes too, so a file also counts as unmodified if the client re
 and that date identifies the content.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Timestamp formats: RFC 3339 for JSON and ``X-CallFS-MTime``, and HTTP dates for standard headers."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime, parsedate
@@ -54,7 +52,7 @@ def parse_rfc3339(text: str) -> int | None:
         return None
     try:
         return (datetime.fromisoformat(text.upper()).astimezone(UTC) - _EPOCH) // _MICROSECOND
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
 
 
@@ -103,6 +101,6 @@ def parse_unix_time(text: str | None) -> int | None:
     """Parse possibly fractional seconds since 1970 into a timestamp. Return ``None`` if invalid or out of range."""
     try:
         timestamp = int(float(text or "") * SECOND)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
     return timestamp if is_representable(timestamp) else None

@@ -6,8 +6,6 @@ algorithms are ignored, as the RFC specifies. A malformed digest for a known alg
 that sends a digest relies on it being verified.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import re
@@ -95,7 +93,7 @@ def _parse_dictionary(name: str, header: str) -> dict[str, str | None]:
 def _decode_digest(name: str, text: str, length: int) -> bytes:
     try:
         value = base64.b64decode(text, validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         raise _malformed(name) from None
     if len(value) != length:
         raise BadRequest(f"{_HEADERS[name]}: the digest has {len(value)} bytes instead of {length}")

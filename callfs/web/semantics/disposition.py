@@ -1,7 +1,5 @@
 """The name under which a download is saved, and the ``Content-Disposition`` that states it (RFC 6266)."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from typing import NamedTuple

@@ -9,8 +9,6 @@ Range requests (RFC 9110, section 14): parsing ``Range`` and framing multipart r
   requested.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

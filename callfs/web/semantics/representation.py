@@ -1,7 +1,5 @@
 """The response headers and listing entry of a file or directory, and content negotiation with ``Accept``."""
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections.abc import Iterable, Mapping

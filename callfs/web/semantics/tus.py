@@ -1,7 +1,5 @@
 """Parsing and formatting of headers for tus 1.0, the resumable upload protocol (https://tus.io)."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 import re
@@ -91,7 +89,7 @@ def parse_checksum(text: str | None) -> ExpectedDigest | None:
         raise BadRequest(f"Upload-Checksum: the algorithm must be one of {', '.join(CHECKSUMS)}")
     try:
         return ExpectedDigest(algorithm, base64.b64decode(value, validate=True))
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         raise BadRequest("Upload-Checksum: the checksum isn't base64") from None
 
 
@@ -109,7 +107,7 @@ def parse_metadata(text: str | None) -> dict[str, str]:
         try:
             raw = base64.b64decode(value.strip(" "), validate=True)
             decoded = raw.decode() if key in _TEXT_KEYS else ""
-        except (binascii.Error, ValueError):
+        except binascii.Error, ValueError:
             raise BadRequest(f"Upload-Metadata: the value of {key[:64]!r} isn't UTF-8 text in base64") from None
         if _KEY.fullmatch(key) is None:
             raise BadRequest("Upload-Metadata: keys must be ASCII and must not contain commas")

@@ -1,7 +1,5 @@
 """The headers that carry a file's tags and user metadata."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from urllib.parse import unquote_to_bytes
 

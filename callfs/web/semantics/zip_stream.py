@@ -9,8 +9,6 @@ Content is not compressed, but is framed as stored deflate blocks (RFC 1951, sec
 seek, such as Java's ``ZipInputStream``, cannot find the end of a file otherwise.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Iterator

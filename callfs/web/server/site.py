@@ -1,7 +1,5 @@
 """The server factory, which accepts connections up to a limit and closes them at shutdown."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace

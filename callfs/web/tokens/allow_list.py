@@ -5,8 +5,6 @@ The routes check what the URL does not show: whether an entry is a file or a dir
 of an upload. :mod:`callfs.fs.write.token_writes` checks the parsed write options, which need not come from headers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

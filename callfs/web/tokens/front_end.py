@@ -5,8 +5,6 @@ No other front end verifies tokens, so every request with one passes the allow-l
 the short path.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Collection
 from functools import lru_cache, partial

@@ -1,7 +1,5 @@
 """The route that signs tokens, ``/v1/tokens``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from klein import Klein

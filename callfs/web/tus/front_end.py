@@ -1,7 +1,5 @@
 """The front end for tus, which advertises its capabilities and reports transient errors in its own way."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from callfs.errors import (

@@ -1,7 +1,5 @@
 """Request handling for the uploads on this node's disk, and for shared uploads, which any node serves."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
 from typing import Literal, Protocol
@@ -160,7 +158,7 @@ class LocalUploads:
         plan = replace(plan, content_id=new_content_id(self._token_bytes))
         return self._name_of((await service.create(principal, plan)).id)
 
-    async def read_part(self, request: Request, upload: str, remote: RemoteParts) -> AsyncGenerator[bytes, None]:
+    async def read_part(self, request: Request, upload: str, remote: RemoteParts) -> AsyncGenerator[bytes]:
         """Yield the content of a completed partial upload on any node."""
         part = await self._resolve_part(request, upload, remote)
         service = self._shared if part.blob_id or _is_shared(part.id) else self._uploads

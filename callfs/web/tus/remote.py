@@ -1,7 +1,5 @@
 """Forwarding of upload requests to the node that stores the upload."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections.abc import AsyncIterator, Mapping
 from urllib.parse import unquote

@@ -1,7 +1,5 @@
 """The routes for resumable uploads (tus 1.0), ``/v1/uploads``."""
 
-from __future__ import annotations
-
 from base64 import b64decode
 from collections.abc import Coroutine
 from contextlib import suppress

@@ -6,8 +6,6 @@ takes effect with the next page load. The index page also announces every module
 Otherwise, a browser would take a round trip for each level of imports.
 """
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import posixpath

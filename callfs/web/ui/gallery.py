@@ -4,8 +4,6 @@ Renders the pages of a shared file and a shared directory. See :mod:`callfs.web.
 Without JavaScript, a picture or video opens on a page of its own. ``link/gallery.js`` opens it in a viewer instead.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ The pages work without JavaScript, except for uploads. Their URLs are relative, 
 The parameter ``root`` is the URL of the server's root, relative to the page.
 """
 
-from __future__ import annotations
-
 from html import escape
 
 from callfs.web.ui.assets import NAMES_STYLE, asset_url, script_tags

@@ -1,7 +1,5 @@
 """The order of a gallery's entries. It matches that of the web UI, which uses the browser's ``Intl.Collator``."""
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections.abc import Callable, Iterable

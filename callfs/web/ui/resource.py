@@ -1,7 +1,5 @@
 """The web UI at ``/``, and the session cookie that lets a browser load files directly."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from klein import Klein

@@ -1,7 +1,5 @@
 """The front end for WebDAV, which also accepts the Basic authentication that file managers use."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from ipaddress import ip_address
 

@@ -1,7 +1,5 @@
 """Parsing of the WebDAV request headers (RFC 4918, section 10)."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from types import MappingProxyType

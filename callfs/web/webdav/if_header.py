@@ -5,8 +5,6 @@ The header contains lists of conditions on lock tokens and entity tags. It is tr
 list are true.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass

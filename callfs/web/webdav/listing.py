@@ -1,7 +1,5 @@
 """PROPFIND responses for a file or directory and, depending on ``Depth``, its paginated contents."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import aclosing
 

@@ -1,7 +1,5 @@
 """The LOCK and UNLOCK methods, and the lock properties."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress

@@ -4,8 +4,6 @@ Lookup of names that differ only in their Unicode normalization form.
 macOS sends decomposed (NFD) names and other systems send composed (NFC) names, but both look the same to users.
 """
 
-from __future__ import annotations
-
 import unicodedata
 from collections.abc import Awaitable, Callable, Iterator
 

@@ -6,8 +6,6 @@ The XML for each entry is kept compact, because Windows shows a directory as emp
 megabyte.
 """
 
-from __future__ import annotations
-
 import mimetypes
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Translation of a PROPPATCH body into attribute changes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from callfs.errors import BadRequest

@@ -5,8 +5,6 @@ Names use Clark notation, ``{namespace}name``. Any document type declaration is 
 and the known entity expansion and external entity attacks all do.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from xml.parsers import expat  # nosec B407
@@ -154,7 +152,7 @@ def parse(data: bytes, max_elements: int = MAX_ELEMENTS, max_text: int = MAX_XML
         parser.Parse(converted, True)
     except (expat.ExpatError, UnknownEncoding) as error:
         raise BadRequest(f"the body isn't XML: {error}") from None
-    except (LookupError, ValueError):
+    except LookupError, ValueError:
         raise BadRequest("the body isn't XML: unknown encoding") from None
     assert builder.root is not None
     return builder.root

@@ -1,7 +1,5 @@
 """Resolution of a WebDAV request's target and destination, and evaluation of its preconditions."""
 
-from __future__ import annotations
-
 import unicodedata
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -168,7 +166,7 @@ class RequestResolver:
         """Return the path of a URL, which is empty outside the WebDAV tree, and its inode."""
         try:
             path, _ = headers.path_of_url(url, request, self._external_url)
-        except (headers.ForeignDestination, BadRequest):
+        except headers.ForeignDestination, BadRequest:
             return "", None
         return path, await self._find_readable(request, path)
 

@@ -6,8 +6,6 @@ directory is a conflict and is never created, DELETE is always recursive, and a 
 trailing slash.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -95,7 +93,7 @@ class WebdavResource:
         request = replace(request, headers=conditional.with_quoted_tags(request.headers), directory_expected=False)
         try:
             return await self._files.read(request)
-        except (FileNotFound, PermissionDenied):
+        except FileNotFound, PermissionDenied:
             if request.path.isascii():
                 raise
         inode = await self._resolver.require(request)

@@ -1,7 +1,5 @@
 """The quota properties of directories (RFC 4331)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from callfs.fs.filesystem import Filesystem

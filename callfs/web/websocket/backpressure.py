@@ -1,7 +1,5 @@
 """Back-pressure for a coroutine that writes to a transport."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """The client of a WebSocket, as the queues see it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Mapping of errors to WebSocket close codes (RFC 6455, section 7.4.1)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from types import MappingProxyType
 

@@ -15,8 +15,6 @@ closing        parsed for the client's Close    the client's Close frame, or a t
 =============  ===============================  ==========================================================
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Mapping
 from typing import Any, Protocol

@@ -1,7 +1,5 @@
 """WebSocket downloads: the file is sent as binary messages, followed by a Close frame with code 1000."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass

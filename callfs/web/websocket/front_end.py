@@ -1,7 +1,5 @@
 """The front end for WebSocket handshakes, ``GET /v1/files/ws/{path}``."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial

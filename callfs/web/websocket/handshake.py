@@ -4,8 +4,6 @@ Validation and parsing of the WebSocket opening handshake (RFC 6455, sections 4.
 Autobahn does not handle the handshake, because it arrives through CallFS's HTTP server.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import enum
@@ -118,7 +116,7 @@ def _bearer(encoded: str) -> str:
     unpadded = encoded.rstrip("=")
     try:
         return f"Bearer {base64.urlsafe_b64decode(unpadded + '=' * (-len(unpadded) % 4)).decode('utf-8')}"
-    except (binascii.Error, UnicodeDecodeError):
+    except binascii.Error, UnicodeDecodeError:
         return _NO_KEY
 
 

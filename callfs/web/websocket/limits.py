@@ -1,7 +1,5 @@
 """The timeouts of a WebSocket connection."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from callfs.web.server.http.idle_timer import MIN_READ_RATE

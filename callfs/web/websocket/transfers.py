@@ -1,7 +1,5 @@
 """The manager of file transfers started by a WebSocket upgrade of ``GET /v1/files/ws/{path}``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from importlib import import_module

@@ -1,7 +1,5 @@
 """WebSocket uploads: the concatenated messages become the file's new content."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 

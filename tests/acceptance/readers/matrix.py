@@ -144,7 +144,7 @@ class Team:
         for target, source in sources.items():
             try:
                 notices[target] = action(source, f"{directory}/{target}") or ""
-            except (Refused, ApiError):
+            except Refused, ApiError:
                 notices[target] = None
         after = self._entries(directory)
         assert after.keys() <= sources.keys(), "a temporary entry was left"

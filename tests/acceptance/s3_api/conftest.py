@@ -4,8 +4,6 @@ The fixtures of the S3 tests. The helpers are in :mod:`tests.support.s3_api`.
 ``daemon`` is replaced, so ``alice``, ``bob``, ``carol`` and ``nobody`` are REST clients of the S3 daemon.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from typing import Any

@@ -1,7 +1,5 @@
 """A process that writes one blob and kills itself at a step of it: ``python -m ... ROOT ID SIZE STEP``."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

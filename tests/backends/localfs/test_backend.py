@@ -1,7 +1,5 @@
 """Blobs on the local disk."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import TestCase
 
 from callfs.backends.interfaces import IBlobBackend

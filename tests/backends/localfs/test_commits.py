@@ -1,7 +1,5 @@
 """Blobs that are committed together."""
 
-from __future__ import annotations
-
 import errno
 import resource
 from collections.abc import Sequence

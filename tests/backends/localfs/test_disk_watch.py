@@ -1,7 +1,5 @@
 """Whether the disk takes uploads, as operators and clients are told."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The order of fsync, rename and unlink: what a power failure finds on the disk, which no killed process shows."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The local backend when the disk, or the caller, doesn't go on."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

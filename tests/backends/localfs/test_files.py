@@ -1,7 +1,5 @@
 """What the local backend leaves on the disk, and what it makes of what it finds there."""
 
-from __future__ import annotations
-
 import os
 import stat
 from pathlib import Path

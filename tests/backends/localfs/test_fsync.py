@@ -1,7 +1,5 @@
 """Batched fsync of folders."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path

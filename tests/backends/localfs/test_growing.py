@@ -1,7 +1,5 @@
 """Content that comes in several requests, on the local disk."""
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import os

@@ -1,7 +1,5 @@
 """Which metadata store may use which root folder."""
 
-from __future__ import annotations
-
 import pytest
 
 from callfs.backends.localfs.identity import (

@@ -1,7 +1,5 @@
 """The local backend after ``kill -9`` in the middle of a write."""
 
-from __future__ import annotations
-
 import signal
 import sys
 from typing import Any

@@ -1,7 +1,5 @@
 """Disk space reservations of several processes."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from types import SimpleNamespace

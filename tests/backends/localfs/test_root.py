@@ -1,7 +1,5 @@
 """Root folders: locked by one process, marked with an identity."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A node whose blobs are on a real disk, behind a real site, and another one that reaches it as a peer."""
 
-from __future__ import annotations
-
 import secrets
 import socket
 import time

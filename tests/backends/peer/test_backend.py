@@ -1,7 +1,5 @@
 """Blobs on another node."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred, gatherResults

@@ -1,7 +1,5 @@
 """When a peer that fails is spared, and when it is tried again."""
 
-from __future__ import annotations
-
 from callfs.backends.peer.circuit_breaker import BreakerSettings, BreakerState, CircuitBreaker
 
 SETTINGS = BreakerSettings(threshold=3, initial_delay_seconds=2.0, max_delay_seconds=10.0, trial_seconds=5.0)

@@ -1,7 +1,5 @@
 """What goes wrong with another node, and what a caller then gets."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import resource

@@ -1,7 +1,5 @@
 """Another node, or what is on the way to it, that answers what no node answers; and the end of all connections."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Who the other nodes are, where they are, and when they are left alone."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from prometheus_client import CollectorRegistry

@@ -1,7 +1,5 @@
 """A large blob of another node on its way through this one to a client."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

@@ -1,7 +1,5 @@
 """Nodes that speak TLS: whose word is taken."""
 
-from __future__ import annotations
-
 import datetime
 import ipaddress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A node verifies the blobs that it sends to its peers, and the peers can tell damage from an outage."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 

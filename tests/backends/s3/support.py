@@ -1,7 +1,5 @@
 """S3 backends on a real server."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import sys

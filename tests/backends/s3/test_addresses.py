@@ -1,7 +1,5 @@
 """Where requests go, and under which keys blobs are."""
 
-from __future__ import annotations
-
 import pytest
 
 from callfs.backends.s3.request import S3Address, is_virtual

@@ -1,7 +1,5 @@
 """Blobs in a bucket."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.trial.unittest import TestCase
 

@@ -1,7 +1,5 @@
 """Whether a bucket may be used, decided at the start."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

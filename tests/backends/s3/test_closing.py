@@ -1,7 +1,5 @@
 """The end of the S3 backend while something is under way, and replies that are stranger than those of a server."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet import reactor

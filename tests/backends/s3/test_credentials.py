@@ -1,7 +1,5 @@
 """Where the credentials for S3 come from."""
 
-from __future__ import annotations
-
 import json
 import os
 from datetime import UTC, datetime, timedelta

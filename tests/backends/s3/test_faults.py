@@ -1,7 +1,5 @@
 """The S3 backend when the server, or the way to it, doesn't do what it should."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Replies that look like S3's, and come from a proxy in front of it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

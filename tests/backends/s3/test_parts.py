@@ -1,7 +1,5 @@
 """How uploads are cut, within the limits of S3."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Blobs set aside in a bucket, copies on the server, and lists with strange things in them."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

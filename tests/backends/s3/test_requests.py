@@ -1,7 +1,5 @@
 """What goes over the wire."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import itertools

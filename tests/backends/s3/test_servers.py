@@ -1,7 +1,5 @@
 """The backend on servers that aren't quite like Amazon's."""
 
-from __future__ import annotations
-
 from typing import Any, ClassVar
 
 import pytest

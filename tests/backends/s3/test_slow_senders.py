@@ -1,7 +1,5 @@
 """The parts of slow uploads move to the bucket when other uploads need their memory."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 

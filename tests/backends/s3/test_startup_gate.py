@@ -1,7 +1,5 @@
 """A bucket that nobody has recognised yet."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """TLS to S3 is verified against what the system trusts."""
 
-from __future__ import annotations
-
 import os
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """Replies of S3, understood or refused."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

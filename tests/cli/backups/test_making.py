@@ -1,7 +1,5 @@
 """What a backup has, and what it leaves alone, without a daemon."""
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import json

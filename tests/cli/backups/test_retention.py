@@ -1,7 +1,5 @@
 """The daily, weekly and monthly rules of the rotation."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta, timezone
 
 import pytest

@@ -1,7 +1,5 @@
 """What a restore does with the blobs of a root folder."""
 
-from __future__ import annotations
-
 import hashlib
 from pathlib import Path
 

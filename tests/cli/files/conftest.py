@@ -1,7 +1,5 @@
 """Commands that know a real daemon."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path

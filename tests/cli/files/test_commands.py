@@ -1,7 +1,5 @@
 """The commands for files, on a real daemon."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """``callfs find`` and ``callfs tag``, and the client methods behind them."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime
 

@@ -1,7 +1,5 @@
 """Private files and directories stay private when they are copied, and ``chmod`` and ``chown``."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator

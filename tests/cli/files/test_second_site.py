@@ -1,7 +1,5 @@
 """``callfs sync --watch`` as a process between two servers, and the target's status and routes."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sqlite3

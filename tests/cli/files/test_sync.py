@@ -1,7 +1,5 @@
 """``callfs sync``."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -1,7 +1,5 @@
 """``callfs sync`` against a model, on seeded random trees."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import random

@@ -1,7 +1,5 @@
 """The pool that runs a command's transfers."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

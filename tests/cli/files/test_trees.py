@@ -1,7 +1,5 @@
 """The walk of local and remote trees."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

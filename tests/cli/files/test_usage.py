@@ -1,7 +1,5 @@
 """Messages for commands that are used wrongly, and input from text editors."""
 
-from __future__ import annotations
-
 import io
 import os
 import shlex

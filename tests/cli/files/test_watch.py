@@ -1,7 +1,5 @@
 """``callfs sync`` between servers, and ``--watch`` step by step. ``test_second_site.py`` runs it as a process."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from dataclasses import replace

@@ -4,8 +4,6 @@ The model test of ``callfs sync --watch``: seeded changes at the source, between
 The sync is also killed and cut off at such points. In the end the target must equal the source, and be as private.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import threading

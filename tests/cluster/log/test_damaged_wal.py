@@ -1,7 +1,5 @@
 """What has gone bad in the midst of a log's write-ahead log is told from a torn end."""
 
-from __future__ import annotations
-
 import secrets
 import shutil
 from pathlib import Path

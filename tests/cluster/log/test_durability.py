@@ -1,7 +1,5 @@
 """The order of fsync and rename around the raft log: what a power failure finds, which no killed process shows."""
 
-from __future__ import annotations
-
 import secrets
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A new cluster out of one survivor: nothing that it has is lost, and nobody of the old cluster gets in."""
 
-from __future__ import annotations
-
 import secrets
 from typing import Any
 

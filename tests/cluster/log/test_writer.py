@@ -1,7 +1,5 @@
 """A node's log on disk: what it keeps, and what it refuses to go on with."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import shutil

@@ -1,7 +1,5 @@
 """A process that writes a raft log until it is killed: entry after entry, each number said once it is durable."""
 
-from __future__ import annotations
-
 import os
 import resource
 import secrets

@@ -1,7 +1,5 @@
 """Copies of a state between two nodes: what is sent, what is refused, what is resumed."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from pathlib import Path

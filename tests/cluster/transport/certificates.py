@@ -1,7 +1,5 @@
 """An authority, and certificates from it, made on the spot."""
 
-from __future__ import annotations
-
 import datetime
 import ipaddress
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Stands between two nodes: passes everything on, swallows it, or ends connections."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred, maybeDeferred

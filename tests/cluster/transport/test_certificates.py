@@ -1,7 +1,5 @@
 """Whom a certificate names, and which peers are believed because of it."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Sequence
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Frames: any bytes, in any pieces."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Sequence
 

@@ -1,7 +1,5 @@
 """The handshake: who gets in, and what an attacker gets."""
 
-from __future__ import annotations
-
 import hmac
 
 import msgspec

@@ -1,7 +1,5 @@
 """What waits for a peer is bounded."""
 
-from __future__ import annotations
-
 from callfs.cluster.transport.frames import Message, RequestFrame
 from callfs.cluster.transport.send_queue import SendQueue
 

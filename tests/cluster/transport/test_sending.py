@@ -1,7 +1,5 @@
 """When what is sent to a peer leaves."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any
 

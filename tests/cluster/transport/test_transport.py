@@ -1,7 +1,5 @@
 """Connections between peers, over real sockets."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import secrets

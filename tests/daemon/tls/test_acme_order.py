@@ -1,7 +1,5 @@
 """The explanation of an order that a CA refuses."""
 
-from __future__ import annotations
-
 import threading
 import time
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The renewal job without threads, for what a real daemon and CA cannot show: fsyncs, clocks and retries."""
 
-from __future__ import annotations
-
 import time
 from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The schedule and the stored certificate of automatic HTTPS."""
 
-from __future__ import annotations
-
 import pytest
 
 from callfs.cli.tls import self_signed_pair

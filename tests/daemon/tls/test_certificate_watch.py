@@ -1,7 +1,5 @@
 """The warning before a node's raft certificate expires."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The certificate that clients are shown: what can't be used is said so that an operator can mend it."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Bodies that a worker writes to files of the main process."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Any
 

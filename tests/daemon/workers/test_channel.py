@@ -1,7 +1,5 @@
 """What the main process and a worker speak over."""
 
-from __future__ import annotations
-
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Commands that a worker sends directly to the SQLite writer thread."""
 
-from __future__ import annotations
-
 import socket
 import threading
 

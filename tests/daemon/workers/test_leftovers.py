@@ -1,7 +1,5 @@
 """What processes leave on the disk that are killed."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

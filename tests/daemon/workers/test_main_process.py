@@ -1,7 +1,5 @@
 """The main process's cleanup after a worker."""
 
-from __future__ import annotations
-
 import os
 from unittest import mock
 

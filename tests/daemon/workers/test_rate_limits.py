@@ -1,7 +1,5 @@
 """Rate limits that several processes count together."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 from collections.abc import Iterator

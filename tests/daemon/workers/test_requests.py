@@ -1,7 +1,5 @@
 """Requests that the main process answers for a worker."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from klein import Klein

@@ -1,7 +1,5 @@
 """Turns that several processes take together."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.task import Clock

@@ -1,7 +1,5 @@
 """All background jobs together: each gets its turn, however many nodes and backends there are."""
 
-from __future__ import annotations
-
 from twisted.internet import reactor, task
 from twisted.internet.defer import Deferred
 

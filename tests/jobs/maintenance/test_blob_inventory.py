@@ -1,7 +1,5 @@
 """What should be there, against what is listed."""
 
-from __future__ import annotations
-
 import resource
 from collections.abc import Iterator
 from contextlib import contextmanager

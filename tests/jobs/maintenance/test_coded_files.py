@@ -1,7 +1,5 @@
 """What looks after blobs leaves files in shards whole."""
 
-from __future__ import annotations
-
 import secrets
 
 from callfs.backends.interfaces import IBlobBackend

@@ -1,7 +1,5 @@
 """The consistency check and its repairs."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 import pytest

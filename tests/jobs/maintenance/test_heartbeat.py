@@ -1,7 +1,5 @@
 """A node's sign of life in the metadata store."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

@@ -1,7 +1,5 @@
 """Garbage, links, abandoned stages: what the janitor does in the background."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import TestCase
 
 from callfs.errors import LinkExpired, LinkNotFound, LinkUsed, MetadataUnavailable, OutcomeUnknown

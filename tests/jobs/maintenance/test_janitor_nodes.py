@@ -1,7 +1,5 @@
 """What the janitors of several nodes do about the storage that they share."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import maybeDeferred

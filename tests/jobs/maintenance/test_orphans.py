@@ -1,7 +1,5 @@
 """The sweep: what nothing names is condemned, set aside, deleted a week later, and nothing else ever is."""
 
-from __future__ import annotations
-
 import os
 import shutil
 

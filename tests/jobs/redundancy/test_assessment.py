@@ -1,7 +1,5 @@
 """The pure assessment of groups, of Raft's quorum and of a planned stop."""
 
-from __future__ import annotations
-
 import pytest
 
 from callfs.fs.policies import shortcomings

@@ -1,7 +1,5 @@
 """Draining a node before it is taken away."""
 
-from __future__ import annotations
-
 import gc
 from random import Random
 from typing import Any

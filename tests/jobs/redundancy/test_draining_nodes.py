@@ -1,7 +1,5 @@
 """A node that is being drained gets nothing new, as long as another one can take it."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 from callfs.errors import BadRequest, Conflict

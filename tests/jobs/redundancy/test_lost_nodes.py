@@ -1,7 +1,5 @@
 """The pieces of a node are replaced once it has been down for the repair delay."""
 
-from __future__ import annotations
-
 from callfs.storage.cluster_state import HEARTBEAT_SECONDS
 from tests.fs.test_coded_content import CODED, CONTENT, CodedCase
 from tests.support.engine import HOUR_SECONDS, NODE

@@ -1,7 +1,5 @@
 """Properties of the planner on random clusters, goals and layouts."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Policy changes, moves, tiering and rebalancing reach existing files through the walks and the reconciler."""
 
-from __future__ import annotations
-
 import math
 
 from twisted.internet.defer import Deferred

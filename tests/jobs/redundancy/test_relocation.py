@@ -1,7 +1,5 @@
 """Moves that bring the bytes elsewhere: files and trees, between nodes and S3, and what can go wrong."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from tempfile import mkdtemp
 from typing import Any

@@ -1,7 +1,5 @@
 """Shards that are damaged or lost are made anew."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

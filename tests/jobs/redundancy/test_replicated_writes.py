@@ -1,7 +1,5 @@
 """Writes under the default policy of a new cluster, while nodes are down, full or frozen."""
 
-from __future__ import annotations
-
 import hashlib
 
 import pytest

@@ -1,7 +1,5 @@
 """The replica of ``ha.replica_backend``, created by the write itself or by the reconciler."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The scrubber finds missing and corrupt blobs without a reader, and clears marks that are wrong."""
 
-from __future__ import annotations
-
 import errno
 
 from twisted.internet.defer import succeed

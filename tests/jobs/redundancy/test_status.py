@@ -1,7 +1,5 @@
 """The status, the list of files, stop reservations, the metrics and policy previews, on nodes in one process."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import Deferred, gatherResults
 

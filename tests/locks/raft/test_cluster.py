@@ -1,7 +1,5 @@
 """Locks in the state of a cluster of three: the contract, and what one node sees of another's."""
 
-from __future__ import annotations
-
 import secrets
 from typing import Any
 

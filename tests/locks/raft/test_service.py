@@ -1,7 +1,5 @@
 """Locks in a real replicated state, behind a log of one node."""
 
-from __future__ import annotations
-
 import secrets
 import shutil
 import sqlite3

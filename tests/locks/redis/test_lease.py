@@ -1,7 +1,5 @@
 """What Redis couldn't be told to take back."""
 
-from __future__ import annotations
-
 from callfs.locks.redis.lease import PendingReleases
 
 

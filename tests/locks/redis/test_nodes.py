@@ -1,7 +1,5 @@
 """Locks in Redis, between nodes and with faults of the server."""
 
-from __future__ import annotations
-
 import secrets
 import time
 from typing import Any
@@ -236,7 +234,7 @@ class NodesTests(TestCase):
         for _ in range(60):
             try:
                 leases = await locks.acquire(("/a", "/b"), 1)
-            except (MetadataUnavailable, ResourceLocked):
+            except MetadataUnavailable, ResourceLocked:
                 await passed(0.1)
             else:
                 for lease in leases:

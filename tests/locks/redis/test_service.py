@@ -1,7 +1,5 @@
 """Locks in a real Redis server."""
 
-from __future__ import annotations
-
 import secrets
 from typing import ClassVar
 

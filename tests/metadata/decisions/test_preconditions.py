@@ -1,7 +1,5 @@
 """RFC 9110, section 13, as far as changes go."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

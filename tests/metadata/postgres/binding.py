@@ -1,7 +1,5 @@
 """Opens PostgreSQL stores for trial's test cases."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import count
 from typing import Any

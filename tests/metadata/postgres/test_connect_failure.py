@@ -1,7 +1,5 @@
 """Which failures to connect are waited out, whatever the server's language."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Connection strings: what is added to them, and what is said of one that is wrong."""
 
-from __future__ import annotations
-
 import socket
 
 import psycopg

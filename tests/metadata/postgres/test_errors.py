@@ -1,7 +1,5 @@
 """The classification of PostgreSQL errors."""
 
-from __future__ import annotations
-
 import psycopg
 import pytest
 

@@ -1,7 +1,5 @@
 """The PostgreSQL store when its server fails: killed, stopped, cut off, full, read-only."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The PostgreSQL store when the disk below the server's tables is full, in earnest."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Which migrations there are stands in the code, not in the folder."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Several nodes on one PostgreSQL: whatever overtakes what, the state is one that some order gives."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Opening the PostgreSQL store: made, recognised, upgraded, refused."""
 
-from __future__ import annotations
-
 import secrets
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The PostgreSQL store behind a real PgBouncer."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Any

@@ -1,7 +1,5 @@
 """The plans of PostgreSQL's queries: everything that a request asks is a step or a range of an index."""
 
-from __future__ import annotations
-
 import re
 import secrets
 from collections.abc import Iterator

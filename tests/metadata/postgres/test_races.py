@@ -1,7 +1,5 @@
 """Two nodes on one PostgreSQL: one is held in the middle of a command, and the other goes on as far as it can."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

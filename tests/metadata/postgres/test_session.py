@@ -1,7 +1,5 @@
 """The settings of each PostgreSQL session."""
 
-from __future__ import annotations
-
 import psycopg
 import pytest
 

@@ -1,7 +1,5 @@
 """A part of the contract suite, bound to a PostgreSQL store that another process of the node has opened."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.trial.unittest import TestCase

@@ -1,7 +1,5 @@
 """The PostgreSQL store while its synchronous standby is down."""
 
-from __future__ import annotations
-
 from twisted.internet.threads import deferToThread
 from twisted.trial.unittest import TestCase
 

@@ -1,7 +1,5 @@
 """The changes of a command, sent to PostgreSQL together."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

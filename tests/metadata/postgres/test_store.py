@@ -1,7 +1,5 @@
 """The contract suite bound to PostgreSQL."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.trial.unittest import TestCase
 

@@ -1,7 +1,5 @@
 """Tables of the first format become those of today, whole, whatever ends the upgrade, and whoever uses them."""
 
-from __future__ import annotations
-
 import json
 import lzma
 import subprocess

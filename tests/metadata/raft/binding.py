@@ -1,7 +1,5 @@
 """Opens replicated stores for trial's test cases: real states, behind a log of one node."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Three nodes in one process that replicate real metadata states, over sockets or over a network in memory."""
 
-from __future__ import annotations
-
 import secrets
 import shutil
 import tempfile

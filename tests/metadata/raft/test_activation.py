@@ -1,7 +1,5 @@
 """The switch of a replicated state to format 3."""
 
-from __future__ import annotations
-
 import signal
 import sqlite3
 import sys

@@ -1,7 +1,5 @@
 """However the log is cut into batches, and whatever fails in them, results and state are the same."""
 
-from __future__ import annotations
-
 import random
 import sqlite3
 from collections.abc import Callable, Sequence

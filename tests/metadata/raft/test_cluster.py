@@ -1,7 +1,5 @@
 """The contract suite bound to a follower's store in a cluster of three with real connections."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.trial.unittest import TestCase
 

@@ -1,7 +1,5 @@
 """Commands and answers as bytes, as the nodes of a cluster read them from one another, whatever their version."""
 
-from __future__ import annotations
-
 import hashlib
 import inspect
 from typing import Any

@@ -1,7 +1,5 @@
 """The order of fsync and rename around the replicated state: what is in force after a power failure is whole."""
 
-from __future__ import annotations
-
 import secrets
 import shutil
 from pathlib import Path

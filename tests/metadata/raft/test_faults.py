@@ -1,7 +1,5 @@
 """The replicated state when things go wrong under it: killed at any step, disk full, replaced while it is read."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A node that answers before its state contains what it answered, and is killed right then."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Commands that the Raft store lowers or refuses while the cluster has older members."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 from twisted.trial.unittest import TestCase

@@ -1,7 +1,5 @@
 """The store that further processes of a cluster node have: the contract, and what is special about it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """What steps come to, said before they are applied: the same as then, and nobody sees anything of it."""
 
-from __future__ import annotations
-
 import random
 import signal
 import sqlite3

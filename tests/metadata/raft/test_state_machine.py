@@ -1,7 +1,5 @@
 """A node's copy of the replicated state: in order, once, durable when it says so, replaced whole or not at all."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The contract suite bound to the replicated store, with a log of one node in place of a cluster."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.trial.unittest import TestCase
 

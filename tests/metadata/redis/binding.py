@@ -1,7 +1,5 @@
 """Opens Redis stores for trial's test cases."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 from typing import Any, ClassVar

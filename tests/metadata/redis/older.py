@@ -1,7 +1,5 @@
 """Turns a Redis store into one as older versions wrote it, which had a list of all paths."""
 
-from __future__ import annotations
-
 import struct
 from collections import defaultdict
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """A Redis server that dies, hangs, is full, or is the wrong one: the documented error in time, and nothing lost."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

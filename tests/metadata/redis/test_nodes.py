@@ -1,7 +1,5 @@
 """Two nodes on one Redis: their commands meet on the server, and nobody starves."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Opening a Redis store."""
 
-from __future__ import annotations
-
 from twisted.logger import capturedLogs
 from twisted.trial.unittest import TestCase
 

@@ -1,7 +1,5 @@
 """What a caller learns when an answer of Redis is lost: the truth, once."""
 
-from __future__ import annotations
-
 import re
 
 from twisted.trial.unittest import TestCase

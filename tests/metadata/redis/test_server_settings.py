@@ -1,7 +1,5 @@
 """What the Redis store says of a server's settings."""
 
-from __future__ import annotations
-
 import shlex
 from functools import partial
 

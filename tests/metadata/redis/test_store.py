@@ -1,7 +1,5 @@
 """The contract suite bound to Redis."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import TestCase
 
 from callfs.metadata.redis.store import RedisStore

@@ -1,7 +1,5 @@
 """What the scripts do with a directory doesn't depend on what is in it."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A Redis store of an older format becomes one of today's, whole, whatever ends the upgrade."""
 
-from __future__ import annotations
-
 import re
 import signal
 import sys

@@ -1,7 +1,5 @@
 """The walk through a tree of names gives the paths as a sorted list has them, from wherever it goes on."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from hypothesis import given, settings

@@ -1,7 +1,5 @@
 """Opens SQLite stores for trial's test cases."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The SQLite store when things go wrong under it: killed, disk full, file damaged."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sqlite3

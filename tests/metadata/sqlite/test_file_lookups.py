@@ -1,7 +1,5 @@
 """The single-statement lookups of a file agree with the other queries, and show the last commit."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis.stateful import invariant

@@ -1,7 +1,5 @@
 """The counts of foreign entries are what a recount finds, whatever commands came, many in one transaction."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Sequence
 from contextlib import closing, suppress

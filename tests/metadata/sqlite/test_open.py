@@ -1,7 +1,5 @@
 """Opening an SQLite store: what is made, what is recognised, and what is refused with which words."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sqlite3

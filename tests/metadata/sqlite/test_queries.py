@@ -1,7 +1,5 @@
 """The plans of SQLite's queries: everything that a request asks is a step or a range of an index."""
 
-from __future__ import annotations
-
 import random
 import re
 import sqlite3

@@ -1,7 +1,5 @@
 """The contract suite bound to the store that other processes of a node have."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The contract suite bound to SQLite: on disk, and on tmpfs, which is the fast twin for other tests."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.trial.unittest import TestCase
 

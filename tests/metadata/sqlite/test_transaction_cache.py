@@ -1,7 +1,5 @@
 """What a transaction knows of the tree."""
 
-from __future__ import annotations
-
 import pytest
 
 from callfs.metadata.decisions.tree.lookup import new_directory

@@ -1,7 +1,5 @@
 """A database of the first format becomes one of today's, whole, whatever ends the upgrade."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """The writer of the SQLite store: group commit, time limits, and failing commits."""
 
-from __future__ import annotations
-
 import sqlite3
 import threading
 from contextlib import closing

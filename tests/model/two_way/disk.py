@@ -1,7 +1,5 @@
 """A laptop's disk and state in memory. Inodes are reused, edits can keep the mtime, and power can fail."""
 
-from __future__ import annotations
-
 import errno
 import os
 from itertools import count

@@ -1,7 +1,5 @@
 """The guards of the sync, each as a replacement in its source that removes it."""
 
-from __future__ import annotations
-
 import importlib
 import inspect
 from contextlib import contextmanager

@@ -11,8 +11,6 @@ It adds to the rules of :mod:`~tests.model.two_way.world`:
 6. A sync moves an entry on the server, with its links and grants, only for a local entry that has had its name.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from contextlib import contextmanager
 

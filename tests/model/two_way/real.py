@@ -1,7 +1,5 @@
 """The world of :mod:`~tests.model.two_way.world` on a real node, with real directories and SQLite files."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from contextlib import closing, contextmanager

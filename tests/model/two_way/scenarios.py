@@ -1,7 +1,5 @@
 """Worlds with a fixed story, for races that random seeds rarely meet, and for results that no rule can demand."""
 
-from __future__ import annotations
-
 from tests.model.two_way.memory import MemoryWorld
 from tests.model.two_way.world import BOILERPLATE, EXCLUDED_NAME
 

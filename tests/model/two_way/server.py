@@ -1,7 +1,5 @@
 """A server in memory, with the conditions, permissions, feed and epochs of the real one, and its client."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 from datetime import UTC, datetime

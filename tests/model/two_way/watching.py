@@ -8,8 +8,6 @@ Three files are a mass change, and disks get low. This adds to the rules of :mod
 8. While a question is open, no file on the server is deleted or overwritten, unless the laptop has created it.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from unittest.mock import patch
 

@@ -8,8 +8,6 @@ and request, and after each change, a user may act, another laptop may take over
 2. A pass without errors leaves both sides equal, and all laptops get there.
 """
 
-from __future__ import annotations
-
 import threading
 from itertools import count
 from random import Random

@@ -10,8 +10,6 @@ Compares the server with the oracle. Each message names the rule that is broken.
 Rule 10, that an option is honored or refused, is checked by the steps that send options.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import stat

@@ -1,7 +1,5 @@
 """Lets a test skip time on its daemon, as if the daemon's machine had been suspended."""
 
-from __future__ import annotations
-
 import mmap
 
 _BYTES = 8

@@ -1,7 +1,5 @@
 """Chooses the steps of one day, and checks the server after each."""
 
-from __future__ import annotations
-
 from tests.model.workday import (
     checks,
     members,

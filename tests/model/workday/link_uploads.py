@@ -1,7 +1,5 @@
 """A guest who sends a file through an upload link, over a connection that fails, as the link's page does."""
 
-from __future__ import annotations
-
 from random import Random
 
 from tests.support import tus

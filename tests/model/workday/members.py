@@ -4,8 +4,6 @@ The steps about the sharing policy, and about what a member may do without ``man
 See :mod:`tests.model.workday.work` for what a step returns.
 """
 
-from __future__ import annotations
-
 from tests.model.workday import checks, work
 from tests.model.workday.office import ADMIN, NotPossible
 from tests.model.workday.oracle import Entry

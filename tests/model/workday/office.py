@@ -1,7 +1,5 @@
 """The users of one day, and the front ends through which they act. Every action is recorded in ``events``."""
 
-from __future__ import annotations
-
 import json
 import signal
 from datetime import UTC, datetime, timedelta

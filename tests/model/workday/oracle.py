@@ -5,8 +5,6 @@ Every content has its own size, so a size in a listing identifies it. The *areas
 areas have grants, and only entries below them are made private.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from posixpath import basename, dirname
 

@@ -1,7 +1,5 @@
 """Sends the requests of a trace. See :mod:`tests.programs.trace` for their format."""
 
-from __future__ import annotations
-
 import time
 from urllib.parse import quote
 

@@ -1,7 +1,5 @@
 """The step that replays a real program. See :mod:`tests.model.workday.work` for what a step returns."""
 
-from __future__ import annotations
-
 from tests.model.workday import checks, publishing, recovery
 from tests.model.workday.office import ESTABLISHED_SECONDS, NotPossible
 from tests.model.workday.oracle import Content, Entry

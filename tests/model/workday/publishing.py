@@ -1,7 +1,5 @@
 """The steps that publish the share through the S3 API, and the check of what a visitor gets after every step."""
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import dataclass, field

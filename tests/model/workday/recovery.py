@@ -1,7 +1,5 @@
 """The steps that use or limit the history. See :mod:`tests.model.workday.work` for what a step returns."""
 
-from __future__ import annotations
-
 import itertools
 import re
 

@@ -10,8 +10,6 @@ Replays a program's trace on a document, and checks the sentences of the sharing
 Under the policy ``modes``, an SFTP request that sets a mode changes privacy, and a save can change the owner.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from dataclasses import replace
 from posixpath import basename, dirname, normpath

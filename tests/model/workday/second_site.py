@@ -1,7 +1,5 @@
 """A ``callfs sync --watch`` that follows the team's share through the day, whatever the front end of a change."""
 
-from __future__ import annotations
-
 import os
 from unittest import mock
 

@@ -6,8 +6,6 @@ charge job and the early purge run only on ``SIGUSR1``, so that a seed decides w
 file ``purged``. A test can skip time.
 """
 
-from __future__ import annotations
-
 import signal
 import sys
 from pathlib import Path

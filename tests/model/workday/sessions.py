@@ -4,8 +4,6 @@ The steps that need an open file, which only SFTP has. See :mod:`tests.model.wor
 Each user's session stays open all day, so it also lasts through the changes of the other steps.
 """
 
-from __future__ import annotations
-
 from contextlib import closing, suppress
 
 from paramiko import SSHException

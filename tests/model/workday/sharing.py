@@ -1,7 +1,5 @@
 """The steps that change who has access. See :mod:`tests.model.workday.work` for what a step returns."""
 
-from __future__ import annotations
-
 import hashlib
 from base64 import urlsafe_b64decode
 from contextlib import closing

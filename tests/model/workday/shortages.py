@@ -1,7 +1,5 @@
 """The steps in which the disk or a quota is really full. They need protected history, and ``office.disk``."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 
 from tests.model.workday import checks, recovery

@@ -5,8 +5,6 @@ A step acts through a front end and tells the oracle. Entries keep their readers
 them, or ``None`` to leave them open.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 

@@ -1,7 +1,5 @@
 """The code itself: what is stored today has to be readable for ever."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import pytest

@@ -1,7 +1,5 @@
 """Which node gets which shard."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """Reading: every loss that the code allows, and what is beyond."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from itertools import combinations

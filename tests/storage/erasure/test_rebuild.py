@@ -1,7 +1,5 @@
 """Making lost shards anew."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import combinations, cycle
 from unittest import mock

@@ -1,7 +1,5 @@
 """Writing: the same bytes however they come, and nothing left behind by what fails."""
 
-from __future__ import annotations
-
 import hashlib
 
 import pytest

@@ -1,7 +1,5 @@
 """The client of the OpenID Connect provider, against a provider that misbehaves."""
 
-from __future__ import annotations
-
 import time
 from unittest.mock import patch
 

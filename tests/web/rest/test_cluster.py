@@ -1,7 +1,5 @@
 """The internal routes of the metadata cluster, over real HTTP."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Cursors of listings."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

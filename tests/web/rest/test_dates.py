@@ -1,7 +1,5 @@
 """Date preconditions refer to the last change of the content, whatever the mtime is set to."""
 
-from __future__ import annotations
-
 from tests.support.routes import file_target
 from tests.web.webdav.case import WebdavCase
 

@@ -1,7 +1,5 @@
 """GET /v1/directories."""
 
-from __future__ import annotations
-
 import json
 import re
 

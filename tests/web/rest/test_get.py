@@ -1,7 +1,5 @@
 """GET and HEAD of files and directories."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """The raw blobs of a node, as its peers store, read and delete them."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import shutil

@@ -1,7 +1,5 @@
 """Small JSON bodies."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import msgspec

@@ -1,7 +1,5 @@
 """Long and unlimited links, the permissions that links take from their creators, and browsing."""
 
-from __future__ import annotations
-
 import base64
 import html
 import io

@@ -1,7 +1,5 @@
 """What becomes of a link: only what a client has whole counts, and people get a page first."""
 
-from __future__ import annotations
-
 import io
 from unittest import mock
 from urllib.parse import quote, urlencode

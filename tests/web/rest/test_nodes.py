@@ -1,7 +1,5 @@
 """Taking nodes away and looking after second copies, over real HTTP and several nodes in one process."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from callfs.errors import MetadataUnavailable

@@ -1,7 +1,5 @@
 """The API over real sockets: what the routes decide arrives at a client as the contract says."""
 
-from __future__ import annotations
-
 import json
 import re
 import secrets

@@ -1,7 +1,5 @@
 """Values of parameters and options, and the choice of a format."""
 
-from __future__ import annotations
-
 import pytest
 
 from callfs.errors import BadRequest

@@ -1,7 +1,5 @@
 """PATCH."""
 
-from __future__ import annotations
-
 from tests.support.engine import ADMIN, BOB, NODE
 from tests.support.routes import MemoryBody, RouteCase
 

@@ -1,7 +1,5 @@
 """PATCH with ``backend`` and ``instance``, and files of other nodes, as a client sees them."""
 
-from __future__ import annotations
-
 from tests.support.engine import ADMIN, BOB, NODE
 from tests.support.nodes import S3, SECOND, THIRD, NodesCase
 from tests.support.routes import Answer, RouteCase

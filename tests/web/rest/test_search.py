@@ -1,7 +1,5 @@
 """Tags, user metadata and search."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import TestCase
 
 from callfs.fs import search

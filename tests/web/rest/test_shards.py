@@ -1,7 +1,5 @@
 """Manifests and single shards."""
 
-from __future__ import annotations
-
 import hashlib
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Health, metrics, and the description of the API."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """POST, PUT and DELETE."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 

@@ -1,7 +1,5 @@
 """Digests in headers."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 

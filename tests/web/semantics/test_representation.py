@@ -1,7 +1,5 @@
 """How an inode looks to a client."""
 
-from __future__ import annotations
-
 import re
 from urllib.parse import unquote
 

@@ -1,7 +1,5 @@
 """The headers of tus."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Archives that are made while they are sent, read by the standard library."""
 
-from __future__ import annotations
-
 import io
 import random
 import struct

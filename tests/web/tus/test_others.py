@@ -1,7 +1,5 @@
 """Requests about uploads that another node has."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest import mock
 

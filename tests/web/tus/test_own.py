@@ -1,7 +1,5 @@
 """Requests about uploads that this node has."""
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

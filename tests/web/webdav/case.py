@@ -1,7 +1,5 @@
 """A test case that calls the WebDAV routes and the REST API over the same file system."""
 
-from __future__ import annotations
-
 from urllib.parse import quote
 from xml.etree import ElementTree
 

@@ -1,7 +1,5 @@
 """WebDAV preconditions hold when the change commits, and locks cover what they should."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest import mock
 

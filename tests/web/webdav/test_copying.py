@@ -1,7 +1,5 @@
 """A COPY of a tree is complete or fails, and is as private as its source."""
 
-from __future__ import annotations
-
 from callfs.fs import listing
 from callfs.fs.types import MoveRequest
 from callfs.model import Level

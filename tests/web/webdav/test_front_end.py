@@ -1,7 +1,5 @@
 """Authentication of WebDAV requests."""
 
-from __future__ import annotations
-
 import base64
 from types import SimpleNamespace
 from typing import Any

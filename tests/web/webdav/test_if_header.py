@@ -1,7 +1,5 @@
 """The header If, taken apart."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """Large folders, page by page."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from typing import cast
 
@@ -19,12 +17,12 @@ class TestPages(EngineCase):
         for name in "abcde":
             await self.put(f"/d/{name} 100%")
 
-    async def pieces(self) -> AsyncGenerator[bytes, None]:
+    async def pieces(self) -> AsyncGenerator[bytes]:
         """The answer of the folder, as it is sent."""
         folder = await self.filesystem.session(ALICE).stat("/d")
         request = made_request("PROPFIND", path="/d", headers={"depth": "1"})
         answer = await listing.propfind(self.filesystem, request, folder, self.now(), "")
-        return cast(AsyncGenerator[bytes, None], answer.body)
+        return cast(AsyncGenerator[bytes], answer.body)
 
     async def test_all(self) -> None:
         """Every entry comes once, in its order."""

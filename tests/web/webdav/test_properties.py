@@ -1,7 +1,5 @@
 """Live and dead properties, and the checksums of ownCloud clients."""
 
-from __future__ import annotations
-
 import hashlib
 import tracemalloc
 

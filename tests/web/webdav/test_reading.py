@@ -1,7 +1,5 @@
 """What requests of WebDAV say: their XML, If, Destination, and names in several spellings."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

@@ -1,7 +1,5 @@
 """A file that is replaced over WebDAV keeps its mode, owner and links."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.trial.unittest import TestCase

@@ -1,7 +1,5 @@
 """Where COPY and MOVE lead to."""
 
-from __future__ import annotations
-
 import unicodedata
 from typing import cast
 from urllib.parse import quote

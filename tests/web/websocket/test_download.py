@@ -1,7 +1,5 @@
 """Downloads over real WebSockets, and handshakes that are refused."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -1,7 +1,5 @@
 """What a WebSocket handshake may ask for."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """Uploads over real WebSockets: what is stored, what isn't, and what the client is told."""
 
-from __future__ import annotations
-
 import struct
 
 from twisted.internet.defer import Deferred

@@ -4,8 +4,6 @@ The configuration of a restored server: the old settings, with this machine's pl
 The service's user wrote the backup, so root writes its files only to the directory of the configuration.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from itertools import count

@@ -1,7 +1,5 @@
 """Gives the old server's backups to the service's user, whose ID may differ on this machine."""
 
-from __future__ import annotations
-
 import pwd
 from collections.abc import Iterator
 from functools import partial

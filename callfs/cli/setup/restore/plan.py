@@ -5,8 +5,6 @@ The keys, the settings and all content are verified before the service is stoppe
 because the replaced store was unused. Instead, the same command finishes an interrupted restore.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import time

@@ -1,7 +1,5 @@
 """The backup to restore, in a directory or in a restic repository, and the keys that open it."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import time

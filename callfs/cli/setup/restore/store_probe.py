@@ -1,7 +1,5 @@
 """Looks for a store in PostgreSQL or Redis. A child process does so, because a reactor can run only once."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 
@@ -28,7 +26,7 @@ def _probe(store_id: str) -> None:
     async def job(store: IMetadataStore, _reactor: Any, _pool: ThreadPool) -> None:
         try:
             await store.open(expected_id=store_id)
-        except (WrongStore, UnfinishedImport):
+        except WrongStore, UnfinishedImport:
             sys.exit(_MISSING_STATUS)
 
     run_with_store("setup", job, read_only=True)

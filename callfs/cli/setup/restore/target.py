@@ -1,7 +1,5 @@
 """The store that a restore finds on this machine, and the record of a restore that has not finished."""
 
-from __future__ import annotations
-
 import secrets
 import sqlite3
 import tempfile
@@ -123,7 +121,7 @@ class Target:
         try:
             with acting_as_owner(database), _reader(database) as reader:
                 return (self._attempt.store_id,) in reader.execute("SELECT id FROM store").fetchall()
-        except (OSError, sqlite3.Error, StoreUnusable):
+        except OSError, sqlite3.Error, StoreUnusable:
             return True
 
     def refuse_other_database(self, saved: SavedSettings | None) -> None:
@@ -205,7 +203,7 @@ class Target:
             with _reader(database) as reader:
                 users = reader.execute(_HAS_USERS, (f"user/{self._installation.administrator}",)).fetchall()
                 return bool(users or reader.execute(HAS_ENTRIES).fetchall())
-        except (sqlite3.Error, StoreUnusable):
+        except sqlite3.Error, StoreUnusable:
             return True
 
     def _store_files(self) -> list[Path]:

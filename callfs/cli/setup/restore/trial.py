@@ -4,8 +4,6 @@ The backups that a trial leaves off, and ``callfs setup --promote``, which resum
 The setting ``server.trial`` alone isolates the node. The record here only supplies the answers of a promotion.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path

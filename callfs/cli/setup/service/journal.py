@@ -1,7 +1,5 @@
 """Replaces the files and links of an installation, and records how to undo that, also after a killed run."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

@@ -6,8 +6,6 @@ restarted. If that fails, it returns to the previous units and links. A stopped 
 The ``upgrade`` module also returns to the previous metadata, where that is possible.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess  # nosec B404
 import time

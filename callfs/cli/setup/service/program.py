@@ -1,7 +1,5 @@
 """Finds out where the running program is installed, and whether a service may run it."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

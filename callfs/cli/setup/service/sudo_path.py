@@ -5,8 +5,6 @@ On RHEL and its relatives, sudo replaces ``PATH`` with one that lacks ``/usr/loc
 link is in ``/usr/sbin``, because ``/usr/bin/callfs`` belongs to the Debian package.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ Creates the service's users, directories and first configuration, as far as they
 The Debian package runs this module after it is unpacked.
 """
 
-from __future__ import annotations
-
 import grp
 import os
 import pwd

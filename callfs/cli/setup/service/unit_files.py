@@ -5,8 +5,6 @@ The first line of each names the program and has a checksum of the rest. The set
 never discards a unit that somebody has written or edited.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

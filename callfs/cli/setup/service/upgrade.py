@@ -11,8 +11,6 @@ the switch. :mod:`callfs.offline.saved_metadata` keeps the changes of a previous
 The journal survives a reboot, so the next run continues after an interruption at any point.
 """
 
-from __future__ import annotations
-
 import pwd
 import time
 from contextlib import AbstractContextManager, suppress

@@ -5,8 +5,6 @@ A file that is renamed over an equal one looks deleted, or edited if its old nam
 that in opposite directions, repeating both changes would remove the content, although no user has.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Sequence
 
 from callfs.cli.two_way.planning.values import (

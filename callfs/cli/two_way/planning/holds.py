@@ -5,8 +5,6 @@ Editors discard modes and inodes, so nothing ties a renamed or backup copy to it
 therefore held while a local copy of a private entry is being removed, and whenever a held file changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 
 from callfs.cli.two_way.planning.values import NO_LOCAL, UNMEASURED, Subtrees, Trees, is_file, is_same_entry

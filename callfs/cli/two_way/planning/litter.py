@@ -4,8 +4,6 @@ The files that file managers write into the directories that they show.
 They are excluded, but unlike other excluded entries they are deleted with their directory.
 """
 
-from __future__ import annotations
-
 import re
 
 _LITTER = re.compile(

@@ -1,7 +1,5 @@
 """Recognizes renamed files and directories, so that they keep their links and versions, and are not transferred."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterator, Sequence
 
 from callfs.cli.files.trees import lineage

@@ -17,8 +17,6 @@ An entry has become private                  Upload any edit privately, and then
 A decision takes one step, and the next round decides again. Paths are visited children first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum

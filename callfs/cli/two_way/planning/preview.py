@@ -1,7 +1,5 @@
 """The plan that ``--dry-run`` prints."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import TypeVar

@@ -7,8 +7,6 @@ or a change of case, its occupant first moves aside. A rename that cannot be rep
 then follow singly.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Finds the names that a disk takes for the same entry, because it ignores case or Unicode form."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from itertools import chain
 from typing import NamedTuple

@@ -5,8 +5,6 @@ Paths are relative to the two roots. The *digest* of an entry is the SHA-256 of 
 below, so that a single comparison covers existence, type and content.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator, Mapping
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """Carries out the verdicts of a limited rollback. Each action is one command that retains what it replaces."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence, Set
 from contextlib import suppress
 from dataclasses import dataclass

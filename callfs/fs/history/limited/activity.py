@@ -1,7 +1,5 @@
 """Finds the changes to the entries below a path, so that a user can choose a credential and a time to roll back."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from typing import Literal, NamedTuple, Protocol
@@ -81,11 +79,11 @@ class Activity:
         self._path = path
         self._counter = counter
 
-    def run(self, after: Position) -> AsyncGenerator[Position, None]:
+    def run(self, after: Position) -> AsyncGenerator[Position]:
         """Count the changes that follow a position, and yield each position that is reached."""
         return run_passes((self._count_items, self._count_traces, self._count_live), after)
 
-    async def _count_items(self, start: Position) -> AsyncGenerator[Position, None]:
+    async def _count_items(self, start: Position) -> AsyncGenerator[Position]:
         sieve = Sieve(self._principal, self._path, self._has_wanted_change)
         async with aclosing(self._reader.scan(self._path, True, start, sieve=sieve)) as scan:
             async for position, item in scan:
@@ -96,7 +94,7 @@ class Activity:
     def _has_wanted_change(self, item: Inode) -> bool:
         return bool(self._wanted(_item_changes(item, retained_of(item))))
 
-    async def _count_traces(self, start: Position) -> AsyncGenerator[Position, None]:
+    async def _count_traces(self, start: Position) -> AsyncGenerator[Position]:
         async with aclosing(
             self._reader.traces(self._path, True, start[0] if start else "", self._counter.after)
         ) as traces:
@@ -107,7 +105,7 @@ class Activity:
                     self._count([Change(item.retained.actor, item.retained.at, kind, item.path)])
                 yield (position,)
 
-    async def _count_live(self, start: Position) -> AsyncGenerator[Position, None]:
+    async def _count_live(self, start: Position) -> AsyncGenerator[Position]:
         async with aclosing(
             walk_live(self._context, self._principal, self._path, start[0] if start else "")
         ) as walk:

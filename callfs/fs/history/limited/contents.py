@@ -1,7 +1,5 @@
 """Decides which content a file has after a limited rollback."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Looks up entries by ID, whether they are live or deleted, and follows their moves back in time."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Sequence
 from dataclasses import dataclass
 
@@ -114,9 +112,7 @@ class Entries:
         return list(found.values())
 
 
-async def walk_live(
-    context: FileContext, principal: Principal, path: str, start: str
-) -> AsyncGenerator[Inode, None]:
+async def walk_live(context: FileContext, principal: Principal, path: str, start: str) -> AsyncGenerator[Inode]:
     """Yield the visible entries at and below a path that follow the path ``start``."""
     top = (await access_to(context.metadata, principal, path)).whole_chain[-1]
     if not start:

@@ -1,7 +1,5 @@
 """Detects the selected changes that the history cannot undo, or cannot even show."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from callfs import paths

@@ -6,8 +6,6 @@ ends up. An entry that has the name gives way if it returns elsewhere, or if it 
 changes. Of several claims to one name, the latest wins. A directory that loses to another passes its entries to it.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from collections.abc import AsyncIterator, Iterable, Sequence

@@ -10,8 +10,6 @@ Visits the entries that a limited rollback may change, in these passes:
 Each entry's name is settled in one pass only, except that a directory returns early if another entry needs it.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
@@ -107,7 +105,7 @@ class LimitedRollback:
                         return True
         return False
 
-    def run(self, after: Position) -> AsyncGenerator[Position, None]:
+    def run(self, after: Position) -> AsyncGenerator[Position]:
         """Take the steps that follow a position, and yield each position that is reached."""
         passes: Sequence[Pass] = (
             self._visit_traces,
@@ -119,7 +117,7 @@ class LimitedRollback:
             passes = (partial(self._visit_live, self._make_room), *passes)
         return run_passes([partial(self._actions.batch.run_pass, each) for each in passes], after)
 
-    async def _visit_traces(self, start: Position) -> AsyncGenerator[Position, None]:
+    async def _visit_traces(self, start: Position) -> AsyncGenerator[Position]:
         (last,) = start or ("",)
         traces = self._entries.reader.traces(self._path, True, last, self._selection.after, with_hidden=True)
         async with aclosing(traces):
@@ -211,7 +209,7 @@ class LimitedRollback:
         write = known_edits(file)[0]
         return write.at > lost.retained.at and not self._selection.may_include(write)
 
-    async def _visit_items(self, start: Position) -> AsyncGenerator[Position, None]:
+    async def _visit_items(self, start: Position) -> AsyncGenerator[Position]:
         """A position names the tree that is being walked and its last entry, and then the position before it."""
         version, inner, *scanned = start or ("", "")
         after = tuple(scanned)
@@ -275,7 +273,7 @@ class LimitedRollback:
 
     async def _visit_live(
         self, visit: Callable[[Inode], Awaitable[None]], start: Position
-    ) -> AsyncGenerator[Position, None]:
+    ) -> AsyncGenerator[Position]:
         async with aclosing(
             walk_live(self._context, self._principal, self._path, start[0] if start else "")
         ) as walk:

@@ -1,7 +1,5 @@
 """Selects the changes that a limited rollback undoes."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from callfs.errors import NotFound

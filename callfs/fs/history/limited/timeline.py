@@ -1,7 +1,5 @@
 """Counts changes by period and kind, so that a user can see when a device began to damage files."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from callfs.fs.history.limited.activity import Change, ChangeKind

@@ -1,7 +1,5 @@
 """The decisions that create buckets, and that add and remove the directories within them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

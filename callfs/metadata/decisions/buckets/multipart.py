@@ -1,7 +1,5 @@
 """The decisions for multipart uploads; see :mod:`callfs.metadata.buckets.multipart`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, cast
 

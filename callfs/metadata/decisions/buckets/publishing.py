@@ -1,7 +1,5 @@
 """The decisions for the commands of :mod:`callfs.metadata.buckets.publishing`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The decision for ``SetBucketSetting``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

@@ -6,8 +6,6 @@ for a full metadata store. Nameless traces of like entries in one directory are 
 space.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """The rules that keep content inside a firm directory or a versioned bucket, which retain all that is displaced."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from callfs import paths

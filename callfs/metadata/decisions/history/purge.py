@@ -1,7 +1,5 @@
 """The decisions for ``Purge``, the only command that destroys retained content, and for ``PostponeExpiry``."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

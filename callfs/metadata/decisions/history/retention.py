@@ -1,7 +1,5 @@
 """The effects that move a deleted entry, or the old content of a file, into the history or among the versions."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

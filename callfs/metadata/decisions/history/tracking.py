@@ -4,8 +4,6 @@ The effects by which the history follows a move, a change of privacy and an edit
 Their number does not depend on the size of a tree or of its history. See :mod:`callfs.metadata.history.lineage`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

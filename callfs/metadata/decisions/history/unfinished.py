@@ -1,7 +1,5 @@
 """The command that puts the content of an unfinished upload into the trash."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

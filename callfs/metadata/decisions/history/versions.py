@@ -4,8 +4,6 @@ The effects by which every write, removal and restore in a versioned bucket adds
 A command locks its path, which also protects that path's range of records.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 

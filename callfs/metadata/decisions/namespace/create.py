@@ -6,8 +6,6 @@ preconditions. Errors that only a concurrent change can cause come last (the con
 condemned).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

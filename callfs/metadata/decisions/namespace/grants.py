@@ -1,7 +1,5 @@
 """The command that changes a directory's access settings, and the index of grants by subject."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ A *member* is a user or group whose grants reach the parent. Members could read 
 not private, so these grants reveal nothing that the owner could not reveal anyway.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from callfs.errors import PermissionDenied

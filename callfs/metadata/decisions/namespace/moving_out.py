@@ -1,7 +1,5 @@
 """The rule of explicit sharing that only a manager can take other users' entries out of a share."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

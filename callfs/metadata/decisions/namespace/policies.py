@@ -1,7 +1,5 @@
 """The decision that changes a directory's storage policy, history policy, sharing policy and quotas."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec import UNSET

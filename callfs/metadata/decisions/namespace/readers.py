@@ -4,8 +4,6 @@ The one decision about who can read the result of a creation, an overwrite or a 
 Commands commit its result together with the content, so a refused request changes nothing.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Sequence
 from typing import NamedTuple

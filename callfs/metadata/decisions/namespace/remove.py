@@ -1,7 +1,5 @@
 """The decision for ``Remove``."""
 
-from __future__ import annotations
-
 from typing import cast
 
 from callfs import paths

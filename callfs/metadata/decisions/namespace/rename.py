@@ -11,8 +11,6 @@ The checks run in this order:
 6. The locks, and the quotas of the destination.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import cast
 

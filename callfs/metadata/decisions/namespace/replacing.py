@@ -1,7 +1,5 @@
 """Finds the predecessor of a moved entry, and records the name that the entry leaves."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from callfs import paths

@@ -1,7 +1,5 @@
 """The decision for ``Restore``."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

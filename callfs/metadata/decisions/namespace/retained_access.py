@@ -1,7 +1,5 @@
 """The commands that narrow the access to a retained entry. They destroy nothing, so firm items allow them too."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

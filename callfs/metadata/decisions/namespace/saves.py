@@ -14,8 +14,6 @@ Any of these, but slowly or without ``write``     a namesake
 :mod:`callfs.metadata.decisions.namespace.readers` says what each of them inherits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

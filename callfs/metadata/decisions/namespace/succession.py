@@ -1,7 +1,5 @@
 """Passes a file's links and history to its successor. Editors save a file by replacing it with a new one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The rules by which writes, moves and walks resolve a file's goal."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

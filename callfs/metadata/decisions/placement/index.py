@@ -1,7 +1,5 @@
 """The effects that keep the layout index in step with the inodes, in the same transaction."""
 
-from __future__ import annotations
-
 from callfs.metadata.decisions.effects import Effect
 from callfs.metadata.records import DropRecords, SetRecord, key_range
 from callfs.metadata.storage.layout import index_record

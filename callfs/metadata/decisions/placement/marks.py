@@ -1,7 +1,5 @@
 """The decisions about blobs that are damaged or were never published."""
 
-from __future__ import annotations
-
 import msgspec
 from msgspec.structs import replace
 

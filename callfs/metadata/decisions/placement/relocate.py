@@ -1,7 +1,5 @@
 """The decision for ``Relocate``, and the effect that queues a replication."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import assert_never
 

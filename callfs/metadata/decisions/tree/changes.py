@@ -1,7 +1,5 @@
 """The effects that append a decision's changes to the feed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import msgspec

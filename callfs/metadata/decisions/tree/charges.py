@@ -5,8 +5,6 @@ Otherwise the writers would pay for files that they can neither find nor delete.
 itself. A tree gets a record, from which :mod:`callfs.jobs.charges` charges its files afterward.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

@@ -5,8 +5,6 @@ Accepts ``append`` in place of ``write`` for an entry whose upload a command con
 change to the entry outdates the stamp. A stamp never comes from a client.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 import msgspec

@@ -7,8 +7,6 @@ belong to the directory's owner, who may then remove the tree. A change propagat
 goes from zero to nonzero or back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from callfs import paths

@@ -5,8 +5,6 @@ Each lock is stored twice, by path and by user. A locked inode also has the syst
 write reads records only if an inode on its path is locked. Expired locks stay until the janitor deletes them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec

@@ -1,7 +1,5 @@
 """Path resolution and the creation of missing parent directories."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import assert_never
 

@@ -1,7 +1,5 @@
 """Evaluates request preconditions (RFC 9110, section 13) against the state inside the transaction."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from callfs.errors import Conflict, FileNotFound, PreconditionFailed

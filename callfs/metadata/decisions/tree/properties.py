@@ -5,8 +5,6 @@ Property names have the form ``{namespace}name``, which is never a valid header 
 properties too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from callfs.metadata import system_attributes

@@ -1,7 +1,5 @@
 """The rules about who may publish, which grants, bucket policies and ACLs share."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from callfs import paths

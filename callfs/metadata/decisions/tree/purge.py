@@ -1,7 +1,5 @@
 """The decision for ``TakeApart``, which deletes the contents of removed trees in small batches."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from callfs.metadata.commands import Purged, TakeApart

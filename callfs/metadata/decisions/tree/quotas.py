@@ -6,8 +6,6 @@ totals of the accounts whose quotas it affects. If any are missing, the decision
 see :mod:`callfs.fs.quotas`. Concurrent commands do not see each other's growth, so they take turns near a limit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 

@@ -6,8 +6,6 @@ such a store, they outlast the garbage delay even on a local disk. Content that 
 unless the deletion can be part of an editor's save.
 """
 
-from __future__ import annotations
-
 from callfs.metadata.decisions.effects import Effect, Retention
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.records import RecordKind

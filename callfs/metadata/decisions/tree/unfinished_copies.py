@@ -1,7 +1,5 @@
 """Tracks in-progress directory copies, so that a dead node's leftovers can be told from user directories."""
 
-from __future__ import annotations
-
 from callfs.metadata.commands import NoteCopy
 from callfs.metadata.decisions.effects import Decision
 from callfs.metadata.decisions.facts import Facts

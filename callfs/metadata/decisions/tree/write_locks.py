@@ -5,8 +5,6 @@ A lock ends when it expires, judged by the timestamp of the command being decide
 is moved or removed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from operator import attrgetter
 

@@ -1,7 +1,5 @@
 """The Lua scripts of the Redis store, assembled from the ``.lua`` files in this directory."""
 
-from __future__ import annotations
-
 from importlib.resources import files
 
 from callfs.redis.pool import Script

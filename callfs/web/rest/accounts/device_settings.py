@@ -1,7 +1,5 @@
 """The settings with which a device uses its key over WebDAV."""
 
-from __future__ import annotations
-
 import base64
 import os
 from urllib.parse import quote

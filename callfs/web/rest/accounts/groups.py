@@ -1,7 +1,5 @@
 """The management of groups, for administrators: ``/v1/groups``."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from klein import Klein

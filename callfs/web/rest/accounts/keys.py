@@ -1,7 +1,5 @@
 """The management of stored keys: ``/v1/keys`` and ``/v1/devices``."""
 
-from __future__ import annotations
-
 import re
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """The routes that describe and manage users: ``/v1/whoami``, ``/v1/me``, ``/v1/users`` and ``/v1/accounts``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from klein import Klein

@@ -1,7 +1,5 @@
 """Copies that run in the background, ``/v1/copies``."""
 
-from __future__ import annotations
-
 import posixpath
 from functools import partial
 from typing import Annotated

@@ -6,8 +6,6 @@ or used with another listing is therefore rejected instead of resuming at an arb
 secret and grants no access: permissions are checked for every page.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import hashlib
@@ -68,7 +66,7 @@ def decode_cursor(cursor: str, directory: str, recursive: bool) -> str:
     try:
         raw = base64.b64decode(cursor + "=" * (-len(cursor) % 4), altchars=b"-_", validate=True)
         after = raw[_CHECKSUM_BYTES:].decode("utf-8")
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         raise invalid from None
     if not after or encode_cursor(directory, recursive, after) != cursor:
         raise invalid

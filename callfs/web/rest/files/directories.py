@@ -4,8 +4,6 @@ Directory listings, for ``/v1/directories/{path}`` and for ``/v1/files/{path}`` 
 Entries are fetched from the file system in small pages, which keeps memory use constant and the reactor responsive.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from typing import Annotated, Literal, cast

@@ -5,8 +5,6 @@ Files are added without compression. If reading fails, the archive ends without 
 mistakes it for a complete one.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from enum import Enum, auto
@@ -167,7 +165,7 @@ async def archive(
     stream, unreadable = ZipStream(), 0
     session = filesystem.session(principal)
 
-    async def tree_entries(path: str) -> AsyncGenerator[Inode | OpenFile, None]:
+    async def tree_entries(path: str) -> AsyncGenerator[Inode | OpenFile]:
         nonlocal unreadable
         tree, skipped = session.read_tree(path, includes, reading.ahead_bytes), set[str]()
         async with aclosing(tree.__aiter__()) as found:
@@ -182,7 +180,7 @@ async def archive(
                     skipped.add(inode.path)
         unreadable += tree.unreadable
 
-    parts: list[AsyncGenerator[Entry, None]] = [] if tops else [tree_entries(directory)]
+    parts: list[AsyncGenerator[Entry]] = [] if tops else [tree_entries(directory)]
     for is_directory, group in groupby(tops, lambda top: top.is_directory):
         if is_directory:
             parts += (tree_entries(top.path) for top in group)
@@ -209,7 +207,7 @@ async def archive(
 
 async def _entry_chunks(
     stream: ZipStream, entries: AsyncIterator[Entry], directory: str, reading: Reading
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     prefix_length = 1 if directory == paths.ROOT else len(paths.subtree_start(paths.parent(directory)))
     async for entry in entries:
         if isinstance(entry, OpenFile):

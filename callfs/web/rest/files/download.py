@@ -1,7 +1,5 @@
 """Responses to file downloads: preconditions, ranges and headers."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from msgspec.structs import replace

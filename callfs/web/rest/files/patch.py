@@ -1,7 +1,5 @@
 """Validation of the JSON body of a PATCH request, and its translation into a file system request."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from typing import Annotated

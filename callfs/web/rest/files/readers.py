@@ -1,7 +1,5 @@
 """The preview of who gains and who loses access, ``/v1/readers/preview``."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 from klein import Klein

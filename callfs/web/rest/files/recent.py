@@ -1,7 +1,5 @@
 """The most recent files below a directory, ``/v1/recent/{path}``."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from klein import Klein

@@ -1,7 +1,5 @@
 """The file API, ``/v1/files/{path}``."""
 
-from __future__ import annotations
-
 import dataclasses
 from contextlib import suppress
 from functools import partial

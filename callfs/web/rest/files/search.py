@@ -1,7 +1,5 @@
 """Search below a directory, ``/v1/search/{path}``."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Annotated, Literal
 

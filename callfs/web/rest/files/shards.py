@@ -1,7 +1,5 @@
 """Shard downloads, ``/v1/shards/{path}/{index}``, and the shard manifests of erasure-coded files."""
 
-from __future__ import annotations
-
 import msgspec
 from klein import Klein
 

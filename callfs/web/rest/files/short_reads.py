@@ -1,7 +1,5 @@
 """The short path for ``GET`` and ``HEAD`` of ``/v1/files/{path}``; see :mod:`callfs.web.server.http.short_path`."""
 
-from __future__ import annotations
-
 from callfs.fs.cached_reads import CachedFile, CachedReads
 from callfs.fs.filesystem import Filesystem
 from callfs.model import Principal

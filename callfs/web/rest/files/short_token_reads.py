@@ -1,7 +1,5 @@
 """The short path for downloads with a token; see :mod:`callfs.web.server.http.short_path`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from callfs.auth.authenticator import Authenticator

@@ -1,7 +1,5 @@
 """Responses to requests with the ``thumbnail`` parameter."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from posixpath import splitext
 from typing import Annotated, Literal

@@ -1,7 +1,5 @@
 """Verification of the signature of an S3 request or POST form."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from collections.abc import Iterable, Mapping

@@ -5,8 +5,6 @@ Each chunk is a line with its size in hexadecimal and perhaps its signature, the
 empty chunk ends the data, and a trailer may follow it. Every signature covers the previous one.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import re

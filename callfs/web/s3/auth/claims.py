@@ -1,7 +1,5 @@
 """The unverified signature of a request, and the rules that both signature versions share."""
 
-from __future__ import annotations
-
 import hmac
 import re
 from collections.abc import Callable, Mapping, Sequence

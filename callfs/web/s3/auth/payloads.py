@@ -1,7 +1,5 @@
 """The body of a request, in the form that ``x-amz-content-sha256`` declares."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator, Mapping
 from types import MappingProxyType

@@ -1,7 +1,5 @@
 """AWS Signature Version 2, which is obsolete but remains boto3's default for presigned URLs and POST forms."""
 
-from __future__ import annotations
-
 import base64
 import hmac
 import re

@@ -1,7 +1,5 @@
 """AWS Signature Version 4, as S3 uses it in headers, presigned URLs and POST forms."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Mapping
@@ -124,7 +122,7 @@ def _timestamp(time: str, code: str) -> int:
 def _parse_time(time: str) -> int | None:
     try:
         return int(datetime.fromisoformat(time).timestamp()) * SECOND if _TIME.fullmatch(time) else None
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
 
 

@@ -1,7 +1,5 @@
 """Access log events and metrics for finished requests."""
 
-from __future__ import annotations
-
 from twisted.logger import LogLevel
 
 from callfs.telemetry.audit import AuditDetails, RequestSummary, log_request

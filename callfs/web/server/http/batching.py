@@ -9,8 +9,6 @@ A client that has its response can find the request in the log. It also finds it
 process reads no further request before it has counted the batch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from twisted.internet.interfaces import IReactorTime

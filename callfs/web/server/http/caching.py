@@ -5,8 +5,6 @@ Every response gets them unless it names a wider :class:`callfs.web.messages.Aud
 ``Vary`` also protects against a proxy that is configured to ignore ``Cache-Control``.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 from msgspec.structs import replace

@@ -18,8 +18,6 @@ A request with a small body starts when that has arrived, or after a brief grace
 before the sender is authenticated, nothing has to be checked a second time.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 from collections.abc import Callable

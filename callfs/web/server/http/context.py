@@ -1,7 +1,5 @@
 """The dependencies and limits shared by all requests of a site."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from email.utils import formatdate

@@ -1,7 +1,5 @@
 """The lifecycle of one request, from its head to its access event, independent of the HTTP version."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Mapping
 from functools import partial
 from types import MappingProxyType
@@ -355,7 +353,7 @@ class Exchange:
             else:
                 await self._await_cancellable(self._send(head))
             return not self.is_disconnected
-        except (CancelledError, ClientDisconnected):
+        except CancelledError, ClientDisconnected:
             self._transport.abort()
             return False
         except Exception as error:

@@ -1,7 +1,5 @@
 """Resolution of the client's address behind trusted proxies."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache

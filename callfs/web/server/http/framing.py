@@ -1,7 +1,5 @@
 """Decoders for HTTP/1 request bodies of fixed length or with chunked transfer coding. They perform no I/O."""
 
-from __future__ import annotations
-
 import enum
 import re
 from typing import Protocol

@@ -5,8 +5,6 @@ A front end is one protocol: its routes, authentication, error format and CORS b
 streams bodies, cancels work and writes the access log, and knows nothing about any front end.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Serialization of the status line and response headers, including those sent with every response."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import cache
 from http import HTTPStatus

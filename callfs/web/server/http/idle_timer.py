@@ -1,7 +1,5 @@
 """Idle timeouts, which run only while the server is waiting for the peer."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Writes a body as fast as its client reads, and holds little while the client does not."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from twisted.internet.defer import Deferred

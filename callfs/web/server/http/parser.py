@@ -14,8 +14,6 @@ Tests compare it with h11 on generated requests. h11 must read every request tha
 way. The one exception is raw non-ASCII bytes in a URL, which only h11 rejects.
 """
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 

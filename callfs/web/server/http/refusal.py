@@ -1,7 +1,5 @@
 """Error responses for connections that cannot be served, regardless of the request."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twisted.python.failure import Failure

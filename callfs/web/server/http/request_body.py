@@ -1,7 +1,5 @@
 """The buffer between a connection that pushes a request body and a route that pulls it."""
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable
@@ -204,7 +202,7 @@ class BodyStream:
     async def _fail_if_refused(self, sender: Sender) -> None:
         try:
             await sender.authenticate()
-        except (RetryableError, InternalError):
+        except RetryableError, InternalError:
             return  # the check at the end of the body decides
         except CallFSError as error:
             self.fail(error)

@@ -1,7 +1,5 @@
 """The request head and the validation rules that all HTTP versions share."""
 
-from __future__ import annotations
-
 import re
 
 import msgspec

@@ -1,7 +1,5 @@
 """Sending a response: the headers first, then the body with back-pressure."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from functools import partial
 from typing import Any, Protocol

@@ -9,8 +9,6 @@ Slices are sent from a thread pool because disk reads block. Long waits happen i
 supplies the data: a file in this module, or a socket in :mod:`callfs.web.server.http.splice`.
 """
 
-from __future__ import annotations
-
 import enum
 import mmap
 import os

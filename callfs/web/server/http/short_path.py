@@ -13,8 +13,6 @@ Each step runs for a whole batch before the next, which keeps its code in the CP
 4. The exchange sends and logs it, as it does on the ordinary path.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Protocol

@@ -5,8 +5,6 @@ Data that a node reads from a peer on behalf of a client passes by reference thr
 Python and out again costs several times as much.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import select

@@ -7,8 +7,6 @@ for the client as it does for any output. Between two jobs, a download therefore
 own, and its connection handles input and timeouts as usual.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import time

@@ -13,8 +13,6 @@ open         passed to the protocol  the connection eventually closes
 A connection that is not open within :data:`HANDSHAKE_TIMEOUT_SECONDS` is closed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Protocol
 

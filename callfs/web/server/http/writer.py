@@ -1,7 +1,5 @@
 """The output side of an HTTP/1 connection: writing responses and enforcing the write timeout."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
@@ -79,7 +77,7 @@ async def _to_client(sending: Awaitable[int]) -> int:
     """Wait for a transfer that bypasses the transport, and translate the errors of its connection."""
     try:
         return await sending
-    except (ConnectionError, TimeoutError):
+    except ConnectionError, TimeoutError:
         raise ClientDisconnected from None
 
 

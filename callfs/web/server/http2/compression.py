@@ -1,7 +1,5 @@
 """Header compression (HPACK, RFC 7541). Requests are decoded by the ``hpack`` library."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import cast

@@ -16,8 +16,6 @@ closing     no requests remain; the remaining output is being flushed
 ==========  ==============================================================================
 """
 
-from __future__ import annotations
-
 import enum
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The syntax of HTTP/2 frames (RFC 9113, sections 4 and 6). This module performs no I/O."""
 
-from __future__ import annotations
-
 import enum
 import struct
 from collections.abc import Iterator

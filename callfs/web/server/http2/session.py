@@ -5,8 +5,6 @@ A session turns received bytes into events and collects the frames to send. It p
 body lengths are checked in :mod:`callfs.web.server.streams`, so that a bad request fails only its own stream.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import deque
 from collections.abc import Iterator, Sequence

@@ -7,8 +7,6 @@ that latency does not limit a fast link. That growth is limited per stream, per 
 :mod:`callfs.runtime.receive_window` keeps all of this within the node's memory.
 """
 
-from __future__ import annotations
-
 from callfs.runtime.receive_window import ReceiveWindow
 from callfs.web.server.http.context import Context
 from callfs.web.server.http2.frames import ErrorCode, ProtocolError

@@ -13,8 +13,6 @@ ended       nothing more is sent or processed
 ==========  ==============================================================================
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Sequence
 from contextlib import suppress

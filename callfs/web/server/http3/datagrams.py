@@ -6,8 +6,6 @@ discard a reply from another address. Many datagrams are sent in one system call
 ``UDP_SEGMENT`` (Linux 4.18).
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 import struct

@@ -12,8 +12,6 @@ anything else                      dropped
 =================================  ==========================================================================
 """
 
-from __future__ import annotations
-
 import logging
 import secrets
 import socket

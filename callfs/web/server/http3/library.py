@@ -5,8 +5,6 @@ Headers and lengths are validated by CallFS, as for HTTP/2 (:mod:`callfs.web.ser
 relies on ``aioquic`` internals, so the library is pinned to a minor release and tests cover each change.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

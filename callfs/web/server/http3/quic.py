@@ -5,8 +5,6 @@ Otherwise a route that is slower than its client would buffer the whole body in 
 ``aioquic`` internals, so the library is pinned to a minor release and tests cover each change.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from aioquic.h3.connection import ErrorCode

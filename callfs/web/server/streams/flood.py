@@ -1,7 +1,5 @@
 """Detection of clients that flood a connection with useless work."""
 
-from __future__ import annotations
-
 WINDOW_SECONDS = 10.0
 MAX_RESETS = 100
 """

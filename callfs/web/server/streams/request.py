@@ -4,8 +4,6 @@ Construction of a request head from header fields, with validation as strict as 
 Section numbers refer to RFC 9113. RFC 9114, section 4, has the same rules for HTTP/3.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

@@ -13,8 +13,6 @@ response   from the queue, round-robin, within the send window   END_STREAM once
 A stream outlives its exchange until its queue has been sent.
 """
 
-from __future__ import annotations
-
 import enum
 from collections import deque
 from collections.abc import Collection

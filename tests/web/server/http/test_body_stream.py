@@ -1,7 +1,5 @@
 """Bodies between connection and route, without either."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.task import Clock

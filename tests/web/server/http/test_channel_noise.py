@@ -2,8 +2,6 @@
 A connection under noise, over a transport in memory: whatever comes in whatever pieces, it answers in sync or ends.
 """
 
-from __future__ import annotations
-
 import itertools
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Connections: refusals of the parser, limits, idle ones, upgrades, and the end of the site."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The client's address behind proxies."""
 
-from __future__ import annotations
-
 import pytest
 
 from callfs.web.server.http.forwarded import TrustedProxies, normalize_address

@@ -1,7 +1,5 @@
 """A protocol that the HTTP server does not know is served through a front end."""
 
-from __future__ import annotations
-
 from klein import Klein
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred

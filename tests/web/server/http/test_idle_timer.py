@@ -1,7 +1,5 @@
 """Idle limits."""
 
-from __future__ import annotations
-
 from twisted.internet.task import Clock
 
 from callfs.web.server.http.idle_timer import MAX_EARNED_SECONDS, IdleTimer, SlowReaderTimer

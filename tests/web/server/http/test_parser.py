@@ -1,7 +1,5 @@
 """Heads and bodies of HTTP/1, without a connection."""
 
-from __future__ import annotations
-
 import itertools
 import time
 
@@ -182,7 +180,7 @@ class TestHeads:
         changed = PLAIN_HEAD[:position] + noise + PLAIN_HEAD[position + removed :]
         try:
             parsed = parse_head(changed.replace(b"\r\n\r\n", b"") + b"\r\n\r\n")
-        except (BadRequest, UriTooLong, HeadersTooLarge):
+        except BadRequest, UriTooLong, HeadersTooLarge:
             return
         assert parsed.method
         assert "host" in parsed.headers

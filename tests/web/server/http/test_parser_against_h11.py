@@ -3,8 +3,6 @@ Our parser of HTTP/1 against that of h11: whatever ours accepts, another reads i
 it must never accept what would begin or end elsewhere for whoever stands in front of it.
 """
 
-from __future__ import annotations
-
 import re
 
 import h11

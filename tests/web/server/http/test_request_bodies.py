@@ -1,7 +1,5 @@
 """Request bodies: streamed, asked for, left unread, cut off, stalled."""
 
-from __future__ import annotations
-
 import hashlib
 import socket
 import time

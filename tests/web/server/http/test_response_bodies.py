@@ -1,7 +1,5 @@
 """Response bodies on their way to clients that are fast, slow, stalled, or gone."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import AsyncIterator

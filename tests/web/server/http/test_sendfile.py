@@ -1,7 +1,5 @@
 """The sender beside the transport, on sockets of its own."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

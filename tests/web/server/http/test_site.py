@@ -1,7 +1,5 @@
 """What a route gets, and what a client gets, over real connections."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator
 

@@ -1,7 +1,5 @@
 """What passes from one connection to another through the kernel."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import resource

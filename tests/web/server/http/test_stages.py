@@ -1,7 +1,5 @@
 """The requests of one turn, step by step."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from functools import partial

@@ -1,7 +1,5 @@
 """Connections to a TLS port: the handshake, back-pressure and closing, with HTTP/1."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

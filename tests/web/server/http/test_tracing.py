@@ -1,7 +1,5 @@
 """What a request sets going is done on behalf of its user."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 from twisted.internet.protocol import Protocol

@@ -1,7 +1,5 @@
 """An HTTP/2 connection over a transport in memory, with a fake clock, and a client that sends raw frames."""
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """HTTP/2 over a real socket: many requests on one connection, and none at the cost of another."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """A connection under noise, over a transport in memory: whatever frames come, nothing fails and nothing is left."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from h2.config import H2Configuration

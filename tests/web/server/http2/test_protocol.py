@@ -1,7 +1,5 @@
 """The framing rules of RFC 9113, and header compression."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from unittest.mock import patch
 

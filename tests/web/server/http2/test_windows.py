@@ -1,7 +1,5 @@
 """The number of bytes that an uploading client may have in flight."""
 
-from __future__ import annotations
-
 import pytest
 from hyperframe.frame import DataFrame, GoAwayFrame, RstStreamFrame, SettingsFrame
 from twisted.internet.defer import Deferred

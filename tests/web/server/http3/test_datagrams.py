@@ -1,7 +1,5 @@
 """Datagrams that go out together."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """A UDP port: clients that begin, and datagrams that belong to nothing."""
 
-from __future__ import annotations
-
 import os
 import socket
 from functools import partial

@@ -1,7 +1,5 @@
 """From header fields to the head of a request, without a connection."""
 
-from __future__ import annotations
-
 import pytest
 
 from callfs.errors import BadRequest, CallFSError, HeadersTooLarge, UriTooLong
