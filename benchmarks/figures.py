@@ -4,10 +4,6 @@ import os
 import statistics
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TypeVar
-
-K = TypeVar("K")
-T = TypeVar("T")
 
 MIB = 1 << 20
 GIB = 1 << 30
@@ -72,7 +68,7 @@ class Figure:
     unit: str = ""
 
 
-def interleave(rounds: int, measures: Mapping[K, Callable[[], T]]) -> dict[K, list[T]]:
+def interleave[K, T](rounds: int, measures: Mapping[K, Callable[[], T]]) -> dict[K, list[T]]:
     """
     Run several measurements in alternating rounds, so that background activity affects all of them.
 

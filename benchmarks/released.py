@@ -153,7 +153,7 @@ def compare_pairs(title: str, pairs: list[dict[str, list[float]]], unit: str) ->
     """Return the figure for the rounds of several pairs of a ``new`` and an ``old`` node."""
     new, old = ([time for pair in pairs for time in pair[version]] for version in ("new", "old"))
     figure = compare(title, (new, old), unit, PREVIOUS_RELEASE)
-    medians = sorted(statistics.median(map(truediv, pair["new"], pair["old"])) for pair in pairs)
+    medians = sorted(statistics.median(map(truediv, pair["new"], pair["old"], strict=True)) for pair in pairs)
     return replace(figure, detail=f"{figure.detail}; pairs: {' '.join(f'{each:.2f}' for each in medians)}")
 
 

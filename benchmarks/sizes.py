@@ -14,7 +14,6 @@ import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from statistics import median
-from types import MappingProxyType
 
 from benchmarks.datasets import directory_path, import_export_file, store_factory, write_export
 from tests.support.daemon import Daemon
@@ -27,7 +26,7 @@ ROUNDS = 200
 Operation = Callable[[Client, int, int], Answer]
 """A function that sends one request, given a client, a directory number and the round number."""
 
-OPERATIONS: Mapping[str, Operation] = MappingProxyType(
+OPERATIONS: Mapping[str, Operation] = frozendict(
     {
         f"page of {FILES_PER_DIRECTORY:,}": lambda client, at, _: client.directory(
             directory_path(at), limit=FILES_PER_DIRECTORY

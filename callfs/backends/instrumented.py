@@ -1,7 +1,7 @@
 """A proxy that counts and times the operations of a backend."""
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet.defer import Deferred
 
@@ -19,7 +19,6 @@ from callfs.backends.labels import ILabelingBackend
 from callfs.runtime.deferreds import is_settled
 from callfs.runtime.interface_proxies import make_proxy
 
-T = TypeVar("T")
 Observe = Callable[[str, str, float], None]
 """Callback that receives the backend name, the operation and its duration in seconds, on success and on failure."""
 
@@ -40,7 +39,7 @@ def instrumented_backend(backend: IBlobBackend, observe: Observe, now_seconds: C
     """
     backend_name = backend.name
 
-    def call(name: str, method: Callable[..., Deferred[T]], *args: Any, **kwargs: Any) -> Deferred[T]:
+    def call[T](name: str, method: Callable[..., Deferred[T]], *args: Any, **kwargs: Any) -> Deferred[T]:
         if name in _NOT_COUNTED:
             return method(*args, **kwargs)
         operation = _OPERATIONS.get(name, name)
@@ -52,11 +51,11 @@ def instrumented_backend(backend: IBlobBackend, observe: Observe, now_seconds: C
             deferred.addBoth(record, operation, started)
         return deferred.addCallback(instrumented_blob) if name == "stage" else deferred
 
-    def record(result: T, operation: str, started: float) -> T:
+    def record[T](result: T, operation: str, started: float) -> T:
         observe(backend_name, operation, now_seconds() - started)
         return result
 
-    def instrumented_blob(staged: T) -> T:
+    def instrumented_blob[T](staged: T) -> T:
         return make_proxy(staged, call, IStagedFile, IStagedBlob)
 
     return make_proxy(

@@ -1,15 +1,14 @@
 """Connects an administrator's command to a server from ``callfs login``, or to the daemon of a configuration."""
 
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from callfs.cli.connect import administrator_client
-from callfs.cli.files.common import F
 from callfs.cli.files.failures import UsageFailure, hint, report_failures
 from callfs.cli.light import has_server
 from callfs.cli.options import config_option, config_path, load_configuration, server_option
@@ -21,7 +20,7 @@ if TYPE_CHECKING:
 _ADVICE = "log in with an administrator's key, or run the command on a node with -c FILE"
 
 
-def server_options(function: F) -> F:
+def server_options[F: Callable[..., Any]](function: F) -> F:
     """Add the options ``--server`` and ``--config``."""
     option = server_option("Use this server from `callfs login`.", expose_value=True)
     return config_option(option(function))

@@ -4,7 +4,7 @@ import ssl
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -19,7 +19,6 @@ from callfs.runtime.tls_client import client_context
 if TYPE_CHECKING:
     from callfs.config.schema import Config
 
-F = TypeVar("F", bound=Callable[..., Any])
 
 FAILURE_STATUS = 1
 TIMEOUT_SECONDS = 600.0
@@ -32,7 +31,7 @@ _TRUST_CA = (
 )
 
 
-def url_option(function: F) -> F:
+def url_option[F: Callable[..., Any]](function: F) -> F:
     """Add the ``--url`` option, which selects the daemon that a command connects to."""
     return click.option(
         "--url",

@@ -1,14 +1,15 @@
 """The option ``--key-file``, and the keyring of a command that works without a daemon."""
 
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import Any
 
 import click
 
 from callfs.cli.files.failures import UsageFailure
-from callfs.cli.options import F, config_path
+from callfs.cli.options import config_path
 from callfs.config.loader import load
 from callfs.config.schema import Config
 from callfs.config.sources import ConfigurationError
@@ -27,7 +28,7 @@ def _store_keys(context: click.Context, _parameter: click.Parameter, path: Path 
         raise click.BadParameter(str(error)) from error
 
 
-def key_file_option(function: F) -> F:
+def key_file_option[F: Callable[..., Any]](function: F) -> F:
     """Add the ``--key-file`` option to a command. :func:`command_keys` uses its value."""
     return click.option(
         "--key-file",

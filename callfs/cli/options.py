@@ -5,13 +5,11 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
 from callfs.cli.light import require_server
-
-F = TypeVar("F", bound=Callable[..., Any] | click.Command)
 
 USAGE_STATUS = 2
 """The exit status for a usage or configuration error."""
@@ -25,7 +23,7 @@ def _store_path(ctx: click.Context, _parameter: click.Parameter, value: str | No
         ctx.obj = Path(value)
 
 
-def config_option(function: F) -> F:
+def config_option[F: Callable[..., Any] | click.Command](function: F) -> F:
     """Add the ``-c/--config`` option to a command. :func:`config_path` returns its value."""
     return click.option(
         "-c",
@@ -53,7 +51,7 @@ def _store_server(ctx: click.Context, parameter: click.Parameter, value: str | N
     return str(ctx.meta.get(_SERVER, ""))
 
 
-def server_option(
+def server_option[F: Callable[..., Any] | click.Command](
     help: str = "Use this server from `callfs login` for paths without NAME:.", *, expose_value: bool = False
 ) -> Callable[[F], F]:
     """Return a decorator that adds the ``--server`` option. :func:`selected_server` returns its value."""

@@ -2,16 +2,13 @@
 
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 from callfs.client.daemon import DaemonFailure
-
-T = TypeVar("T")
 
 POLL_SECONDS = 0.5
 
 
-def poll(fetch: Callable[[], T], is_done: Callable[[T], object], seconds: float) -> T:
+def poll[T](fetch: Callable[[], T], is_done: Callable[[T], object], seconds: float) -> T:
     """Call ``fetch`` until ``is_done`` accepts its result or the time is up. Only the last failure is raised."""
     deadline = time.monotonic() + seconds
     while True:

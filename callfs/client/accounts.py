@@ -4,7 +4,7 @@ import json
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import MISSING, dataclass, field, fields
 from datetime import datetime
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote, unquote
 
 from callfs.client.arguments import ServerPath, path_text
@@ -12,8 +12,6 @@ from callfs.client.base import BaseClient
 from callfs.client.bodies import body_of
 from callfs.client.connections import Request
 from callfs.client.values import User, parse_user
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -284,7 +282,7 @@ def _send(method: str, target: str, repeatable: bool = False, **values: object) 
     return Request(method=method, target=target, headers=headers, body=body, repeatable=repeatable)
 
 
-def _parse(kind: type[T], item: Mapping[str, Any]) -> T:
+def _parse[T](kind: type[T], item: Mapping[str, Any]) -> T:
     values = {
         each.name: item.get(each.name)
         for each in fields(kind)  # type: ignore[arg-type]

@@ -16,12 +16,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from queue import SimpleQueue
 from types import TracebackType
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from callfs.client import calls
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 IN_FLIGHT = 16
 """The default number of entries that are worked on at once."""
@@ -54,7 +51,7 @@ class Pool:
             self.cancel()
         self.close()
 
-    def submit(self, function: Callable[[], R]) -> Future[R]:
+    def submit[R](self, function: Callable[[], R]) -> Future[R]:
         """Queue a call. Calls start in the order in which they were queued."""
         context = copy_context()
         if calls.current.get() is None:  # a nested pool is canceled with the call that it works for
@@ -70,7 +67,7 @@ class Pool:
         self._executor.shutdown()
 
 
-def run_all(
+def run_all[T, R](
     function: Callable[[T], R],
     items: Iterable[T],
     *,
@@ -136,7 +133,7 @@ class _Schedule:
         self._failure: tuple[int, BaseException] | None = None
         """The number and the exception of the earliest task that has failed."""
 
-    def results(self, work: Iterator[tuple[Callable[[], R], Iterable[str]]]) -> Iterator[R]:
+    def results[R](self, work: Iterator[tuple[Callable[[], R], Iterable[str]]]) -> Iterator[R]:
         """Run the calls, each of which comes with its paths, and yield their results."""
         has_more = True
         while True:
@@ -159,7 +156,7 @@ class _Schedule:
     def _has_room(self) -> bool:
         return self._failure is None and self._running < self._jobs and len(self._window) < self._max_ahead
 
-    def _take(self, work: Iterator[tuple[Callable[[], R], Iterable[str]]]) -> bool:
+    def _take[R](self, work: Iterator[tuple[Callable[[], R], Iterable[str]]]) -> bool:
         """Add the next task. Return false if there is none."""
         self._taken += 1
         try:
@@ -214,7 +211,7 @@ class _Schedule:
             self._failure = (number, error)
 
 
-def _announce(queue: SimpleQueue[tuple[T, Future[R]]], subject: T, outcome: Future[R]) -> None:
+def _announce[T, R](queue: SimpleQueue[tuple[T, Future[R]]], subject: T, outcome: Future[R]) -> None:
     queue.put((subject, outcome))
 
 
@@ -223,7 +220,7 @@ def _ancestors(path: str) -> Iterator[str]:
         yield (path := path.rpartition("/")[0])
 
 
-class ReadAhead(Generic[T]):
+class ReadAhead[T]:
     """
     A source of the children of a tree's nodes, which requests them before a walk asks for them.
 
@@ -311,5 +308,5 @@ class ReadAhead(Generic[T]):
             self._discover(_found_by(outcome))
 
 
-def _found_by(outcome: Future[Sequence[T]]) -> Sequence[T]:
+def _found_by[T](outcome: Future[Sequence[T]]) -> Sequence[T]:
     return () if outcome.exception() is not None else outcome.result()

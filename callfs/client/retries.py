@@ -5,12 +5,9 @@ import time
 from collections.abc import Callable
 from contextvars import ContextVar
 from http import HTTPStatus
-from typing import TypeVar
 
 from callfs.client import calls
 from callfs.client.errors import ApiError, CallFSError, ConnectionFailed
-
-T = TypeVar("T")
 
 INITIAL_DELAY_SECONDS = 0.2
 MAX_DELAY_SECONDS = 10.0
@@ -86,7 +83,7 @@ class Retries:
         self._overload: tuple[float, float] | None = None
         """The times of the first and the last refusal since the server has admitted a request. Threads share it."""
 
-    def run(
+    def run[T](
         self,
         attempt: Callable[[], T],
         retryable: Callable[[CallFSError], bool],

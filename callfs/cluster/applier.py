@@ -14,7 +14,6 @@ Entries that no local caller is waiting for are delayed by up to 50 ms and appli
 """
 
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 import msgspec
 from twisted.internet.defer import Deferred, DeferredLock
@@ -120,8 +119,6 @@ MAX_DELAYED = 16
 """
 The maximum number of delayed entries. They must be quick to apply within the round trip of a ReadIndex request.
 """
-
-T = TypeVar("T")
 
 
 class UnsupportedEntry(Exception):
@@ -252,7 +249,7 @@ class Applier:
         self._notify_idle()
         return waiting
 
-    def run_exclusive(self, function: Callable[[], Deferred[T]]) -> Deferred[T]:
+    def run_exclusive[T](self, function: Callable[[], Deferred[T]]) -> Deferred[T]:
         """Call the state machine while no entries are being applied."""
         return self._exclusive.run(function)
 

@@ -7,7 +7,7 @@ node without space for the snapshot that it needs refuses all changes.
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from twisted.internet.defer import Deferred, DeferredLock, succeed
 from twisted.internet.interfaces import IReactorTime
@@ -20,8 +20,6 @@ from callfs.errors import CannotTakePart, InsufficientStorage
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.disk_space import SpaceReserve, describe_free_space, free_bytes
 from callfs.runtime.sqlite_space import diagnose_directory
-
-T = TypeVar("T")
 
 CHECK_SECONDS = 1.0
 REFILL_SECONDS = 60.0
@@ -121,7 +119,7 @@ class FreeSpaceMonitor:
         return self._in_thread(self._make_writable).addErrback(self._on_reserve_failed)
 
     @returns_deferred
-    async def open_with_retry(self, attempt: Callable[[], Deferred[T]], wait_for_space: bool) -> T:
+    async def open_with_retry[T](self, attempt: Callable[[], Deferred[T]], wait_for_space: bool) -> T:
         """
         Open the log or the state machine, retrying as long as the only problem is a full or read-only disk.
 

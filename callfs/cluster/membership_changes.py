@@ -1,7 +1,6 @@
 """Executes membership changes and leadership transfers on the leader."""
 
 from collections.abc import Callable, Mapping, Sequence
-from types import MappingProxyType
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
@@ -22,7 +21,7 @@ from callfs.runtime.deferreds import with_timeout
 _POLL_SECONDS = 0.05
 _TEMPORARY = frozenset((Refusal.NOT_YET, Refusal.CHANGE_PENDING, Refusal.TRANSFERRING, Refusal.BUSY))
 
-_MESSAGES: Mapping[Refusal, str] = MappingProxyType(
+_MESSAGES: Mapping[Refusal, str] = frozendict(
     {
         Refusal.NOT_YET: "the leader has just been elected: try again",
         Refusal.CHANGE_PENDING: "another membership change is in progress: try again",

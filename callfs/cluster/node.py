@@ -1,7 +1,7 @@
 """A cluster node: the Raft core combined with a clock, a log on disk, a transport and a state machine."""
 
 from collections.abc import Callable
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from twisted.internet.defer import CancelledError, Deferred, fail, succeed
 from twisted.internet.threads import deferToThreadPool
@@ -39,7 +39,6 @@ from callfs.runtime.disk_space import SpaceReserve
 MAX_COMMAND_BYTES = 8 * 1024 * 1024
 """The maximum size of a command, which must fit in one message between peers."""
 
-T = TypeVar("T")
 
 _NOT_FORMED = "this node isn't part of a metadata cluster yet; nothing was changed"
 _STOPPED = "this node no longer participates in the metadata cluster; nothing was changed"
@@ -174,7 +173,7 @@ class RaftNode:
         self._log.info("formed a metadata cluster", event="raft_formed", cluster_id=cluster_id)
         return PersistedState(hard_state=write.hard_state, entries=write.entries)
 
-    def _shielded(self, work: Deferred[T]) -> Deferred[T]:
+    def _shielded[T](self, work: Deferred[T]) -> Deferred[T]:
         """
         Shield threaded work from cancellation. Stopping the node waits for it, and then closes what it opened.
         """

@@ -4,7 +4,7 @@ import math
 import os
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from twisted.internet.defer import Deferred, FirstError
@@ -45,8 +45,6 @@ from callfs.web.internal.bucket import BUCKET_REPORT
 from callfs.web.internal.health import SELF_REPORT, SENDER_STATE
 
 Parts = Mapping[str, Mapping[str, Any]]
-T = TypeVar("T")
-R = TypeVar("R", SelfReport, SenderState, BucketReport)
 
 _PROBE_SECONDS = 240.0
 _NOTIFYING_PROBE_SECONDS = 15.0
@@ -181,7 +179,7 @@ class NodeReports:
                     _SCAN_SECONDS,
                 )
 
-    async def _run_blocking(self, check: Callable[..., T], *arguments: Any) -> T:
+    async def _run_blocking[T](self, check: Callable[..., T], *arguments: Any) -> T:
         """Run a blocking check. The lock keeps a hung disk from occupying more than one thread."""
         async with self._machine_lock:
             return await self._jobs.run(check, *arguments)
@@ -233,7 +231,9 @@ class NodeReports:
         except PeerUnavailable:
             return None
 
-    async def _ask(self, to: Recipient, url: str, target: str, kind: type[R], timeout_seconds: float) -> R:
+    async def _ask[R: (SelfReport, SenderState, BucketReport)](
+        self, to: Recipient, url: str, target: str, kind: type[R], timeout_seconds: float
+    ) -> R:
         base = self.loaded.config.instance_discovery.peer_endpoints.get(to.instance_id, url).rstrip("/")
         request = self._fetch(to, base + target, kind, timeout_seconds)
         report = await with_timeout(
@@ -246,7 +246,9 @@ class NodeReports:
             raise PeerUnavailable(f"a different node, {report.instance_id}, responded at {base}")
         return report
 
-    async def _fetch(self, to: Recipient, url: str, kind: type[R], timeout_seconds: float) -> R:
+    async def _fetch[R: (SelfReport, SenderState, BucketReport)](
+        self, to: Recipient, url: str, kind: type[R], timeout_seconds: float
+    ) -> R:
         try:
             response = await self._client.request(to, "GET", url, {})
             body = await read_small(response, self._context.clock, timeout_seconds)

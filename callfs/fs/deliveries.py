@@ -26,7 +26,7 @@ import enum
 import re
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -41,8 +41,6 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import DropRecords, RecordKind, SetRecord, key_range
 from callfs.model import Inode, Principal
 from callfs.storage.context import microseconds
-
-R = TypeVar("R", bound=Inode | None)
 
 FILE_SECONDS = 600
 """How long the delivery of a file lasts after its content was last written."""
@@ -127,7 +125,7 @@ class Deliveries:
         delivery = await self._allowing(principal, path, step)
         return None if delivery is None else delivery.stamp
 
-    async def attempt(
+    async def attempt[R: Inode | None](
         self, principal: Principal, path: str, step: Step, operation: Callable[[str | None], Awaitable[R]]
     ) -> R:
         """

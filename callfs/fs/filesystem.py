@@ -1,7 +1,7 @@
 """The entry point of the file system layer."""
 
 from collections.abc import Callable, Coroutine, Iterable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet.defer import Deferred
 
@@ -42,8 +42,6 @@ from callfs.metadata.commands import WriteLock
 from callfs.model import Inode, Principal, Shard
 from callfs.runtime.ipc import Procedure
 from callfs.storage.content.shard import open_shard
-
-T = TypeVar("T")
 
 
 class Filesystem:
@@ -135,7 +133,7 @@ class Filesystem:
         """Like :meth:`session`, but for a WebDAV client, whose upload takes several requests."""
         return DriveSession(self.context, principal, recheck)
 
-    def run_to_end(self, change: Coroutine[Any, Any, T]) -> Deferred[T]:
+    def run_to_end[T](self, change: Coroutine[Any, Any, T]) -> Deferred[T]:
         """Start a change that continues if its client disconnects, and return its result."""
         return self.context.background.run(change)
 

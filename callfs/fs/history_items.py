@@ -6,7 +6,6 @@ from contextlib import aclosing
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice, pairwise
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -46,7 +45,6 @@ from callfs.model import Inode, Level, Principal
 from callfs.permissions import Access
 
 Position = tuple[str, ...]
-V = TypeVar("V")
 
 _PAGE_SIZE = 200
 _AT, _BELOW = "at", "below"
@@ -436,7 +434,9 @@ class ItemReader:
         self._prefixes[directory] = prefixes
         return prefixes
 
-    async def _records(self, kind: RecordKind[V], prefixes: Iterable[str], after: str) -> AsyncGenerator[Stored[V]]:
+    async def _records[V](
+        self, kind: RecordKind[V], prefixes: Iterable[str], after: str
+    ) -> AsyncGenerator[Stored[V]]:
         """Yield the records that have one of some prefixes, in order and only once each."""
         covering = None
         for prefix in sorted(prefixes):

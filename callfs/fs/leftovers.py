@@ -19,7 +19,7 @@ commit. Upload marks and deliveries affect only their own key. Retention and leg
 
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from callfs import paths
 from callfs.errors import Conflict, NotFound, QuotaExceeded, RateLimited
@@ -29,8 +29,6 @@ from callfs.metadata.accounts import KEYS, SESSIONS, USERS, is_session
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.decisions.tree import lock_records
 from callfs.metadata.features import Feature
-
-R = TypeVar("R")
 
 
 class Endings:
@@ -155,7 +153,7 @@ async def make_room(
     return bool(found)
 
 
-async def with_room(
+async def with_room[R](
     context: FileContext,
     admit: Callable[[], Awaitable[R]],
     user: str,

@@ -8,7 +8,7 @@ The command validates it again when it is applied.
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar, cast
+from typing import cast
 
 from msgspec import UNSET
 
@@ -48,8 +48,6 @@ from callfs.permissions import check_scope
 from callfs.runtime.deferreds import returns_deferred
 from callfs.sharing import Intent
 from callfs.storage.placement.rules import METADATA_ONLY, backend_type
-
-R = TypeVar("R")
 
 
 async def create_directory(
@@ -185,7 +183,7 @@ async def _visible(context: FileContext, principal: Principal, path: str) -> Ino
 
 
 @returns_deferred
-async def apply_locked(
+async def apply_locked[R](
     context: FileContext, path: str, command: Callable[[int], Command[R]], guard: Guard | None = None
 ) -> R:
     """Apply a command that may leave garbage. It is built from the time at which the lock was acquired."""

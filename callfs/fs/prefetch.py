@@ -1,13 +1,11 @@
 """Runs the pure functions of the metadata layer outside a transaction, on facts that are read on demand."""
 
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import Row
 from callfs.model import Inode
-
-R = TypeVar("R")
 
 
 class _NotPrefetched(Exception):
@@ -49,7 +47,7 @@ class Prefetched:
             raise _NotPrefetched(*query)
         return self._facts[query]
 
-    async def run(self, function: Callable[[], R]) -> R:
+    async def run[R](self, function: Callable[[], R]) -> R:
         """Call a function that uses these facts. It is restarted whenever it needs one that has not been read."""
         while True:
             try:

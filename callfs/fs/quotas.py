@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from functools import partial
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 from msgspec.structs import replace
 
@@ -43,8 +43,6 @@ from callfs.runtime import requesters
 from callfs.runtime.requesters import Requester
 from callfs.runtime.unadmitted import AdmissionRequired, may_reclaim
 
-R = TypeVar("R")
-
 _MAX_ATTEMPTS = 5
 _UNLOCKED_WRITES = 1000
 """A write commits concurrently with others only if this many like it fit into each of its quotas."""
@@ -65,7 +63,7 @@ class Guard(NamedTuple):
     new_directory: str | None = None
 
 
-async def apply_with_usage(
+async def apply_with_usage[R](
     context: FileContext,
     command: Command[R],
     attempt: Callable[[Any], Awaitable[Any]] | None = None,

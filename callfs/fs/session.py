@@ -2,7 +2,7 @@
 
 import dataclasses
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -35,8 +35,7 @@ from callfs.model import NO_PRECONDITIONS, Inode, Level, Preconditions, Principa
 from callfs.permissions import Access
 from callfs.sharing import Intent
 
-T = TypeVar("T")
-Operation = Coroutine[Any, Any, T]
+type Operation[T] = Coroutine[Any, Any, T]
 
 
 class Session(msgspec.Struct, frozen=True):

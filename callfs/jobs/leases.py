@@ -7,7 +7,6 @@ value for the lease's duration, by its own monotonic clock.
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import TypeVar
 
 import msgspec
 from twisted.internet.interfaces import IReactorTime
@@ -16,8 +15,6 @@ from callfs.errors import Conflict
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import RecordKind, SetRecord, Stored
-
-V = TypeVar("V")
 
 
 class LeaseWatch:
@@ -28,7 +25,7 @@ class LeaseWatch:
         self._seconds = seconds
         self._first_seen: dict[tuple[str, bytes], float] = {}
 
-    def expired(self, leases: Sequence[Stored[V]], read_seconds: float) -> list[Stored[V]]:
+    def expired[V](self, leases: Sequence[Stored[V]], read_seconds: float) -> list[Stored[V]]:
         """
         Return the leases that have expired, and forget all that are not in ``leases``.
 

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Generic, TypeVar
 
 from callfs.errors import InsufficientStorage, ServiceUnavailable
 from callfs.metadata.commands import WriteRecords
@@ -10,10 +9,8 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import RecordKind
 from callfs.storage.context import microseconds
 
-V = TypeVar("V")
 
-
-class StoredProgress(Generic[V]):
+class StoredProgress[V]:
     """
     The record of one job. The last writer wins, which at worst repeats some work.
 

@@ -4,7 +4,6 @@ import errno
 import math
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
-from typing import ParamSpec, TypeVar
 
 import msgspec
 from twisted.internet.task import deferLater
@@ -39,8 +38,6 @@ _INDEX_POLL_SECONDS = 0.1
 _WARNING_INTERVAL_SECONDS = 86400.0
 
 _log = Logger()
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class CacheKeeper(PeriodicService):
@@ -104,7 +101,7 @@ class CacheKeeper(PeriodicService):
             self._warn_about(error)
             return False
 
-    async def _call(self, method: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    async def _call[**P, T](self, method: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Call a method of the directory, once its index is up to date."""
 
         def call() -> T:

@@ -2,16 +2,13 @@
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Generic, TypeVar
 
 import msgspec
 
 from callfs.runtime.periodic_job import LeaseState
 
-V = TypeVar("V")
 
-
-class SharedResult(Generic[V]):
+class SharedResult[V]:
     """
     One job's latest result. It is some seconds old, so use it only for reports and to look for work.
 

@@ -1,7 +1,6 @@
 """Counts and times lock operations."""
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.python.failure import Failure
@@ -11,7 +10,6 @@ from callfs.errors import ResourceLocked
 from callfs.locks.interfaces import ILease, ILockService
 from callfs.runtime.deferreds import is_settled, returns_deferred
 
-T = TypeVar("T")
 Observe = Callable[[str, str, float], None]
 """
 A callback that receives the operation (``acquire``, ``release``), its status (``success``, ``timeout``,
@@ -88,7 +86,7 @@ class InstrumentedLocks:
             return releasing
         return releasing.addBoth(self._released, began)
 
-    def _released(self, outcome: T, began: float) -> T:
+    def _released[T](self, outcome: T, began: float) -> T:
         status = "error" if isinstance(outcome, Failure) else "success"
         self._observe("release", status, self._now_seconds() - began)
         return outcome

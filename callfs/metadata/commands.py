@@ -9,7 +9,7 @@ During a rolling upgrade, :mod:`callfs.metadata.rolling_upgrade` lowers or refus
 """
 
 import enum
-from typing import ClassVar, Generic, TypeVar
+from typing import ClassVar
 
 import msgspec
 
@@ -42,14 +42,10 @@ from callfs.model import (
 )
 from callfs.sharing import Intent, Sharing
 
-R = TypeVar("R")
-
 MAX_PURGE_PATHS = 50
 
 
-class Command(
-    msgspec.Struct, Generic[R], frozen=True, kw_only=True, tag_field="command", forbid_unknown_fields=True
-):
+class Command[R](msgspec.Struct, frozen=True, kw_only=True, tag_field="command", forbid_unknown_fields=True):
     """
     The base class of all commands. ``R`` is the type of the command's result.
 

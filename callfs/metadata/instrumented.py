@@ -1,15 +1,13 @@
 """Counts and times the operations of a metadata store."""
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet.defer import Deferred
 
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.runtime.deferreds import is_settled
 from callfs.runtime.interface_proxies import make_proxy
-
-R = TypeVar("R")
 
 _NOT_COUNTED = ("open", "close", "supports")
 
@@ -25,7 +23,7 @@ def instrumented_store(
     :param now_seconds: a monotonic clock.
     """
 
-    def call(name: str, method: Callable[..., Deferred[R]], *args: Any, **kwargs: Any) -> Deferred[R]:
+    def call[R](name: str, method: Callable[..., Deferred[R]], *args: Any, **kwargs: Any) -> Deferred[R]:
         if name in _NOT_COUNTED:
             return method(*args, **kwargs)
         operation = args[0].__struct_config__.tag if name == "apply" else name
@@ -36,7 +34,7 @@ def instrumented_store(
             return deferred
         return deferred.addBoth(on_finished, operation, started_at)
 
-    def on_finished(result: R, operation: str, started_at: float) -> R:
+    def on_finished[R](result: R, operation: str, started_at: float) -> R:
         observe(operation, now_seconds() - started_at)
         return result
 

@@ -1,7 +1,7 @@
 """The metadata store interface."""
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import msgspec
 from twisted.internet.defer import Deferred
@@ -15,8 +15,6 @@ from callfs.metadata.records import Row
 from callfs.metadata.search import Found, Search
 from callfs.metadata.selections import Selection
 from callfs.model import BlobRef, Garbage, Inode, Instance, Link, Principal, Replication
-
-R = TypeVar("R")
 
 ANY_CREATOR = ""
 """Selects the links of all users in :meth:`IMetadataStore.list_links`."""
@@ -144,7 +142,7 @@ class IMetadataStore(Interface):
     def check() -> Deferred[None]:
         """Fire when the store responds. Used for readiness checks."""
 
-    def apply(command: Command[R]) -> Deferred[R]:
+    def apply[R](command: Command[R]) -> Deferred[R]:
         """
         Apply a command.
 

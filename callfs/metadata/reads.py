@@ -3,7 +3,7 @@
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from itertools import compress
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, fail, succeed
@@ -19,8 +19,6 @@ from callfs.model import ROOT_INODE_ID, BlobRef, Garbage, Inode, Instance, Link,
 from callfs.paths import AFTER_HIDDEN, ELLIPSIS, ROOT
 from callfs.permissions import passes_ancestors
 from callfs.runtime.deferreds import gather_all
-
-R = TypeVar("R")
 
 
 class StoreReads(ABC):
@@ -61,7 +59,7 @@ class StoreReads(ABC):
         """Run a query that takes microseconds. Stores that can run it on the reactor thread override this."""
         return self._threaded(query, *args)
 
-    def _page(self, limit: int, query: Callable[..., Sequence[R]], *args: Any) -> Deferred[Sequence[R]]:
+    def _page[R](self, limit: int, query: Callable[..., Sequence[R]], *args: Any) -> Deferred[Sequence[R]]:
         """Run a query for at most ``limit`` rows. Stores that have a fast path for short pages override this."""
         return self._threaded(query, *args, limit)
 

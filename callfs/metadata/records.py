@@ -48,11 +48,9 @@ Key                              Exported  Value
 import hashlib
 from collections.abc import AsyncIterator, Awaitable, Sequence
 from dataclasses import dataclass
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 import msgspec
-
-V = TypeVar("V")
 
 MAX_KEY_BYTES = 2000
 MAX_VALUE_BYTES = 64 * 1024
@@ -159,7 +157,7 @@ class _Store(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Stored(Generic[V]):
+class Stored[V]:
     """
     A record as it was read.
 
@@ -181,7 +179,7 @@ class Stored(Generic[V]):
         return SetRecord(self.key, self.data, None)
 
 
-class RecordKind(Generic[V]):
+class RecordKind[V]:
     """
     Typed access to the records whose keys start with ``<kind>/``. The rest of a key is the record's *name*.
 

@@ -16,7 +16,7 @@ Ask the store for its level with ``supports`` or ``require`` only if code must k
 """
 
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -68,8 +68,6 @@ from callfs.model import (
     S3Placement,
 )
 
-R = TypeVar("R")
-
 _SKIPPED: Mapping[type[Command[Any]], Purged | None] = {
     MarkDamaged: Purged(0),  # repair is paused, and the inventory after the upgrade finds the damage again
     MarkDraining: Purged(0),  # the drain itself works, but the node keeps accepting new files
@@ -108,7 +106,7 @@ def is_supported(version: int, command: Command[Any]) -> bool:
     return version >= COMMAND_VERSION or version >= max(Feature.FORMAT_5, command.required_feature())
 
 
-async def apply_compatibly(
+async def apply_compatibly[R](
     store: IMetadataStore, command: Command[R], node: LocalNode | None, apply: Callable[[Command[R]], Awaitable[R]]
 ) -> R:
     """
@@ -132,7 +130,7 @@ async def apply_compatibly(
     return cast(R, await apply_by_older_rules(store, command, apply_lowered))
 
 
-def lower(store: IMetadataStore, command: Command[R], node: LocalNode | None = None) -> Command[R]:
+def lower[R](store: IMetadataStore, command: Command[R], node: LocalNode | None = None) -> Command[R]:
     """
     Return the form of a command that all members support. This does no I/O, so it also serves as an early check.
 

@@ -9,7 +9,6 @@ import math
 from abc import abstractmethod
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import TypeVar
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
@@ -35,8 +34,6 @@ from callfs.metadata.storage.topology import NODE_REPORTS, NodeReport, supported
 from callfs.metadata.vacancies import REFILL_TIME
 from callfs.runtime.deferreds import returns_deferred
 
-R = TypeVar("R")
-
 POLL_SECONDS = 1.0
 _REACHED = RecordKind("job", int)
 _NAME = "level"
@@ -48,7 +45,7 @@ def common_level(reports: Sequence[NodeReport], reached: int) -> int:
     return min(COMMAND_VERSION, max(supported, reached))
 
 
-def _reports_level(command: Command[R]) -> bool:
+def _reports_level[R](command: Command[R]) -> bool:
     if not isinstance(command, RegisterInstance) or not isinstance(command.report, NodeReport):
         return False
     return isinstance(command.report.level, int)
@@ -70,10 +67,10 @@ class ServerStore(StoreReads):
         """A number that changes whenever this process may have reached another server."""
 
     @abstractmethod
-    def _apply(self, command: Command[R]) -> Deferred[R]:
+    def _apply[R](self, command: Command[R]) -> Deferred[R]:
         """Apply a command as it is."""
 
-    def apply(self, command: Command[R]) -> Deferred[R]:
+    def apply[R](self, command: Command[R]) -> Deferred[R]:
         """Apply a command in a form that all nodes support."""
         may_raise_level = self.version < COMMAND_VERSION and isinstance(command, RegisterInstance | ForgetInstance)
         must_record_level = self._recorded_level < self.version and _reports_level(command)
@@ -85,7 +82,7 @@ class ServerStore(StoreReads):
         return self._apply(command)
 
     @returns_deferred
-    async def _apply_compatibly(self, command: Command[R]) -> R:
+    async def _apply_compatibly[R](self, command: Command[R]) -> R:
         before = self.version
         result = await apply_compatibly(IMetadataStore(self), command, None, self._apply)
         if isinstance(command, RegisterInstance | ForgetInstance):

@@ -2,20 +2,17 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 from callfs.errors import Conflict
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import RecordKind
 
-V = TypeVar("V")
-
 _MAX_ATTEMPTS = 20
 
 
 @dataclass(frozen=True)
-class SingleRecord(Generic[V]):
+class SingleRecord[V]:
     """
     Access to one record.
 

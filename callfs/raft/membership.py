@@ -1,7 +1,6 @@
 """Cluster membership and single-server membership changes (thesis 4.1)."""
 
 from collections.abc import Iterable
-from typing import TypeAlias
 
 import msgspec
 
@@ -118,7 +117,7 @@ class Disown(msgspec.Struct, frozen=True, tag="disown"):
     node_id: str
 
 
-MembershipChange: TypeAlias = AddLearner | RemoveMember | UpdateMember | Promote | Disown
+type MembershipChange = AddLearner | RemoveMember | UpdateMember | Promote | Disown
 
 NO_DISK = ""
 """The disk ID of a member whose disk was invalidated by :class:`Disown`. It matches no real disk."""

@@ -10,11 +10,11 @@ cycles, so they are excluded from Python's garbage collector (``gc=False``, as f
 """
 
 import enum
-from typing import Annotated, TypeAlias
+from typing import Annotated
 
 import msgspec
 
-Count: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=2**62)]
+type Count = Annotated[int, msgspec.Meta(ge=0, le=2**62)]
 """A term, index or counter. It fits in a signed 64-bit column with headroom for additions."""
 
 
@@ -180,7 +180,7 @@ class Removed(msgspec.Struct, frozen=True, array_like=True, tag=11):
     index: Count
 
 
-Message: TypeAlias = (
+Message = (
     Append
     | AppendResponse
     | AppendRejection

@@ -7,7 +7,7 @@ CallFS uses coroutines internally, returns Deferreds at boundaries, and shields 
 import functools
 from collections.abc import Callable, Coroutine, Sequence
 from contextvars import copy_context
-from typing import Any, Generic, ParamSpec, TypeVar
+from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredList, DeferredLock, succeed
 from twisted.internet.interfaces import IReactorTime
@@ -17,11 +17,8 @@ from twisted.python.failure import Failure
 from callfs.errors import CallFSError
 from callfs.runtime.failure_log import log_failed
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-def returns_deferred(function: Callable[P, Coroutine[Deferred[Any], Any, T]]) -> Callable[P, Deferred[T]]:
+def returns_deferred[**P, T](function: Callable[P, Coroutine[Deferred[Any], Any, T]]) -> Callable[P, Deferred[T]]:
     """Decorate a coroutine function so that calling it starts it and returns a Deferred."""
 
     @functools.wraps(function)
@@ -31,7 +28,7 @@ def returns_deferred(function: Callable[P, Coroutine[Deferred[Any], Any, T]]) ->
     return wrapper
 
 
-class Task(Generic[T]):
+class Task[T]:
     """
     A coroutine that runs in its own context, as with :meth:`Deferred.fromCoroutine`, but without a Deferred.
 
@@ -95,7 +92,7 @@ def _ignore(_outcome: object) -> None:
     """Ignore an outcome that arrived after cancellation."""
 
 
-def shielded(
+def shielded[T](
     deferred: Deferred[T],
     on_late_result: Callable[[T], object] = _ignore,
     on_late_failure: Callable[[Failure], object] = _ignore,
@@ -177,7 +174,9 @@ class Signal:
             self._waiters.remove(waiter)
 
 
-async def uninterrupted(work: Coroutine[Deferred[Any], Any, T], on_cancel: Callable[[], None] = lambda: None) -> T:
+async def uninterrupted[T](
+    work: Coroutine[Deferred[Any], Any, T], on_cancel: Callable[[], None] = lambda: None
+) -> T:
     """
     Run a coroutine to its end, and raise a cancellation only then.
 
@@ -209,7 +208,7 @@ async def uninterrupted(work: Coroutine[Deferred[Any], Any, T], on_cancel: Calla
     return outcome
 
 
-def with_timeout(
+def with_timeout[T](
     deferred: Deferred[T], seconds: float, clock: IReactorTime, error: Callable[[], Exception]
 ) -> Deferred[T]:
     """
@@ -229,7 +228,7 @@ def with_timeout(
 _log = Logger()
 
 
-def release_if_cancelled(deferred: Deferred[T], release: Callable[[T], Deferred[None] | None]) -> Deferred[T]:
+def release_if_cancelled[T](deferred: Deferred[T], release: Callable[[T], Deferred[None] | None]) -> Deferred[T]:
     """
     Return a Deferred with the same result, whose cancellation neither interrupts the work nor leaks the result.
 
@@ -265,7 +264,7 @@ class BackgroundTasks:
         self._in_flight = 0
         self._idle = Signal()
 
-    def shield(self, work: Deferred[T]) -> Deferred[T]:
+    def shield[T](self, work: Deferred[T]) -> Deferred[T]:
         """
         Return a Deferred with the same result, whose cancellation does not propagate to ``work``.
 
@@ -276,7 +275,7 @@ class BackgroundTasks:
         work.addBoth(functools.partial(self._on_result, outer))
         return outer
 
-    def run(self, work: Coroutine[Deferred[Any], Any, T]) -> Deferred[T]:
+    def run[T](self, work: Coroutine[Deferred[Any], Any, T]) -> Deferred[T]:
         """Start a coroutine, and :meth:`shield` it."""
         self._in_flight += 1
         outer: Deferred[T] = Deferred()
@@ -292,7 +291,7 @@ class BackgroundTasks:
         """Return a Deferred that fires when no work is in flight."""
         return self._idle.wait() if self._in_flight else succeed(None)
 
-    def _on_result(self, outer: Deferred[T], result: T | Failure) -> None:
+    def _on_result[T](self, outer: Deferred[T], result: T | Failure) -> None:
         """Deliver a result. One callback handles both success and failure, because every write takes this path."""
         if not outer.called:
             outer.callback(result)  # a Failure runs the errbacks
@@ -310,7 +309,7 @@ class TaskGroup:
         self._running: set[Deferred[Any]] = set()
         self._stopped = False
 
-    def run(self, work: Coroutine[Deferred[Any], Any, T]) -> Deferred[T]:
+    def run[T](self, work: Coroutine[Deferred[Any], Any, T]) -> Deferred[T]:
         """Start a coroutine. After :meth:`stop`, it is cancelled as soon as it first waits."""
         running = Deferred.fromCoroutine(work)
         if running.called:
@@ -333,7 +332,7 @@ class TaskGroup:
             running.cancel()
 
 
-async def gather_all(work: Sequence[Deferred[T]]) -> list[T]:
+async def gather_all[T](work: Sequence[Deferred[T]]) -> list[T]:
     """Wait for all Deferreds, even if some fail, and then return their results or raise the first error."""
     outcomes: list[Any] = [outcome for _, outcome in await DeferredList(work, consumeErrors=True)]
     for outcome in outcomes:

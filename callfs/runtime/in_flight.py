@@ -10,17 +10,13 @@ from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, 
 from dataclasses import dataclass
 from functools import partial
 from itertools import compress
-from typing import Generic, TypeVar
 
 from twisted.internet.defer import CancelledError
 from twisted.python.failure import Failure
 
 from callfs.runtime.deferreds import Signal, Task
 
-E = TypeVar("E")
-R = TypeVar("R")
-
-Work = Callable[[E], Awaitable[R]]
+type Work[E, R] = Callable[[E], Awaitable[R]]
 
 IN_FLIGHT = 16
 """The number of entries that a request works on at once."""
@@ -29,7 +25,7 @@ _MAX_BACKLOG = 1000
 """The number of results that may wait for a slow entry before them."""
 
 
-async def in_order(
+async def in_order[E, R](
     entries: Iterable[E] | AsyncIterable[E],
     work: Work[E, R],
     limit: int = IN_FLIGHT,
@@ -81,19 +77,19 @@ async def in_order(
         await window.close()
 
 
-async def map_in_order(
+async def map_in_order[E, R](
     entries: Iterable[E] | AsyncIterable[E], work: Work[E, R], limit: int = IN_FLIGHT
 ) -> list[R]:
     """Return all results of :func:`in_order`."""
     return [result async for result in in_order(entries, work, limit)]
 
 
-async def filter_in_order(entries: Sequence[E], work: Work[E, bool], limit: int = IN_FLIGHT) -> list[E]:
+async def filter_in_order[E](entries: Sequence[E], work: Work[E, bool], limit: int = IN_FLIGHT) -> list[E]:
     """Return the entries for which ``work`` returns true."""
     return list(compress(entries, await map_in_order(entries, work, limit)))
 
 
-async def _iterate(entries: Iterable[E] | AsyncIterable[E]) -> AsyncGenerator[E]:
+async def _iterate[E](entries: Iterable[E] | AsyncIterable[E]) -> AsyncGenerator[E]:
     if isinstance(entries, AsyncIterable):
         async for entry in entries:
             yield entry
@@ -103,7 +99,7 @@ async def _iterate(entries: Iterable[E] | AsyncIterable[E]) -> AsyncGenerator[E]
 
 
 @dataclass(eq=False)
-class _Slot(Generic[R]):
+class _Slot[R]:
     """
     An entry that has started.
 
@@ -115,7 +111,7 @@ class _Slot(Generic[R]):
     outcome: tuple[R | Failure] | None = None
 
 
-class _Window(Generic[R]):
+class _Window[R]:
     """
     The entries in flight.
 

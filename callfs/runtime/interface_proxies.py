@@ -3,12 +3,10 @@
 from collections.abc import Callable
 from functools import cache, cached_property, partial
 from operator import attrgetter
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from zope.interface import implementer
 from zope.interface.interface import Method
-
-T = TypeVar("T")
 
 
 class _Proxy:
@@ -17,7 +15,7 @@ class _Proxy:
         self._bind = bind
 
 
-def make_proxy(target: T, call: Callable[..., Any], *interfaces: Any) -> T:
+def make_proxy[T](target: T, call: Callable[..., Any], *interfaces: Any) -> T:
     """
     Return a proxy that provides those of ``interfaces`` that ``target`` provides, and exposes nothing else.
 
@@ -35,7 +33,7 @@ def make_proxy(target: T, call: Callable[..., Any], *interfaces: Any) -> T:
     return cast(T, proxy_class(target, bind))
 
 
-def with_methods(target: T, interface: Any, **methods: Callable[..., Any]) -> T:
+def with_methods[T](target: T, interface: Any, **methods: Callable[..., Any]) -> T:
     """Return a proxy with the given methods of an interface. Its other methods are the target's own, unwrapped."""
     assert all(isinstance(interface.get(name), Method) for name in methods)
     return cast(T, _proxy_class(interface)(target, lambda name: methods.get(name) or getattr(target, name)))

@@ -131,11 +131,12 @@ class _Finder:
                 raise ImportError(f"cannot import {name}: {UPGRADED}", name=name)
             return None
         path = _modules[name][0]
+        # The stubs still demand load_module of a loader, which Python 3.15 has removed.
         if path.endswith(".py"):
-            return spec_from_file_location(name, path, loader=_Loader(name, path))
+            return spec_from_file_location(name, path, loader=_Loader(name, path))  # type: ignore[arg-type]
         if path.endswith(tuple(EXTENSION_SUFFIXES)):
             path = _loadable(path)
-            return spec_from_file_location(name, path, loader=ExtensionFileLoader(name, path))
+            return spec_from_file_location(name, path, loader=ExtensionFileLoader(name, path))  # type: ignore[arg-type]
         namespace = ModuleSpec(name, None)
         namespace.submodule_search_locations = [path]
         return namespace

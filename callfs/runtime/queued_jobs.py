@@ -1,15 +1,13 @@
 """Blocking jobs that cost so much that only a few may run at once."""
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from callfs.model import Principal
 from callfs.runtime.deferreds import BackgroundTasks
 from callfs.runtime.fair_queue import FairQueue, Turn
 from callfs.runtime.requesters import current_client
 from callfs.runtime.threads import JobRunner
-
-T = TypeVar("T")
 
 
 class QueuedJobs:
@@ -20,7 +18,7 @@ class QueuedJobs:
         self._jobs = jobs
         self._background = background
 
-    async def run(self, job: Callable[..., T], *arguments: Any) -> T:
+    async def run[T](self, job: Callable[..., T], *arguments: Any) -> T:
         """
         Wait for a turn on behalf of the current request, and run a job.
 
@@ -30,6 +28,6 @@ class QueuedJobs:
         # A thread cannot be canceled, so a client that disconnects must not free its turn.
         return await self._background.run(self._run(turn, job, arguments))
 
-    async def _run(self, turn: Turn, job: Callable[..., T], arguments: tuple[Any, ...]) -> T:
+    async def _run[T](self, turn: Turn, job: Callable[..., T], arguments: tuple[Any, ...]) -> T:
         with turn:
             return await self._jobs.run(job, *arguments)

@@ -3,10 +3,7 @@
 from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import ContextVar
 from functools import wraps
-from typing import Any, ParamSpec, TypeVar
-
-P = ParamSpec("P")
-R = TypeVar("R")
+from typing import Any
 
 
 class _Recovery:
@@ -16,7 +13,7 @@ class _Recovery:
 _current: ContextVar[_Recovery | None] = ContextVar("callfs_recovery", default=None)
 
 
-def recovering(function: Callable[P, Awaitable[R]]) -> Callable[P, Coroutine[Any, Any, R]]:
+def recovering[**P, R](function: Callable[P, Awaitable[R]]) -> Callable[P, Coroutine[Any, Any, R]]:
     """Mark a coroutine function, and the coroutines that it starts, as a recovery."""
 
     @wraps(function)

@@ -12,7 +12,7 @@ A close therefore drops a request only if that has waited for over :data:`PATIEN
 import math
 from collections.abc import Awaitable
 from contextvars import ContextVar
-from typing import Any, Literal, NamedTuple, Protocol, TypeVar
+from typing import Any, Literal, NamedTuple, Protocol
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
@@ -28,8 +28,6 @@ CHECK_SECONDS = 0.25
 
 _MIN_CLOSE_DELAY_SECONDS = 0.02
 _MAX_CLOSE_DELAY_SECONDS = 1.0
-
-T = TypeVar("T")
 
 
 class Client(NamedTuple):
@@ -152,7 +150,7 @@ class Requester:
             await deferLater(self.clock, min(delay_seconds, _MAX_CLOSE_DELAY_SECONDS))
         self.check_present()
 
-    async def wait(self, waiting: Deferred[T]) -> T:
+    async def wait[T](self, waiting: Deferred[T]) -> T:
         """See :func:`queued`."""
         self.has_waited = True
         if not self._waits:
@@ -207,7 +205,7 @@ def detach() -> None:
     _current.set(None)
 
 
-async def outliving(work: Awaitable[T]) -> T:
+async def outliving[T](work: Awaitable[T]) -> T:
     """
     Await work that continues after its response has begun or its connection is lost, and that the client waits for.
 
@@ -236,7 +234,7 @@ def current_client(principal: Principal) -> Client:
     return client_of(principal) if requester is None or requester.caller is None else requester.caller.client()
 
 
-async def queued(waiting: Deferred[T], requester: Requester | None) -> T:
+async def queued[T](waiting: Deferred[T], requester: Requester | None) -> T:
     """
     Wait in a queue, and cancel the wait if the request is abandoned. This also works in shielded code.
 

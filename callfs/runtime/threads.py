@@ -5,7 +5,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from queue import SimpleQueue
-from typing import Any, Generic, ParamSpec, Protocol, TypeVar
+from typing import Any, Protocol
 
 from twisted.internet.defer import Deferred, execute
 from twisted.internet.interfaces import IReactorFromThreads
@@ -13,9 +13,6 @@ from twisted.python.failure import Failure
 from twisted.python.threadpool import ThreadPool
 
 from callfs.errors import StartupError
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 LINGER_SECONDS = 0.2
 """How long a thread waits for another job before it returns to the pool. Stopping the pool waits this long too."""
@@ -26,7 +23,7 @@ _Job = tuple[Deferred[Any], Callable[[], Any]]
 class JobRunner(Protocol):
     """A runner that executes slow functions in threads."""
 
-    def run(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> Deferred[T]:
+    def run[**P, T](self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> Deferred[T]:
         """Run a function and return its result."""
 
 
@@ -109,7 +106,7 @@ class ResilientThreadPool(ThreadPool):
 class SynchronousRunner:
     """A runner that calls functions synchronously, for tools that have nothing else to do in the meantime."""
 
-    def run(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> Deferred[T]:
+    def run[**P, T](self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> Deferred[T]:
         """Run a function, and return its result."""
         return execute(function, *args, **kwargs)
 
@@ -140,7 +137,7 @@ class ThreadRunner:
         self._delivery_due = False
         self._is_wake_due = False
 
-    def run(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> Deferred[T]:
+    def run[**P, T](self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> Deferred[T]:
         """Run a function, and return its result. Cancelling the Deferred doesn't stop the thread."""
         result: Deferred[T] = Deferred()
         self._in_flight += 1
@@ -247,7 +244,7 @@ _Call = tuple[Callable[[Any], None], Callable[[], Any]]
 """A callback that receives the result on the worker thread, and the function that produces the result."""
 
 
-class PendingResult(Generic[T]):
+class PendingResult[T]:
     """
     Holds the result of threaded work until it is requested.
 
@@ -297,19 +294,19 @@ class WorkerThread:
         self._reactor = reactor
         self._queue: SimpleQueue[_Call | None] | None = None
 
-    def run(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> Deferred[T]:
+    def run[**P, T](self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> Deferred[T]:
         """Run a function after all earlier ones, and return its result. The first call starts the thread."""
         result: Deferred[T] = Deferred()
         self._put(lambda outcome: self._reactor.callFromThread(_fire, result, outcome), function, *args, **kwargs)
         return result
 
-    def submit(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> PendingResult[T]:
+    def submit[**P, T](self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> PendingResult[T]:
         """Run a function like :meth:`run`, but deliver the result only when it is requested."""
         pending: PendingResult[T] = PendingResult(self._reactor)
         self._put(pending.set_outcome, function, *args, **kwargs)
         return pending
 
-    def _put(
+    def _put[**P, T](
         self, on_done: Callable[[Any], None], function: Callable[P, T], *args: P.args, **kwargs: P.kwargs
     ) -> None:
         if self._queue is None:

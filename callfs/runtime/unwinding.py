@@ -9,7 +9,6 @@ checks against the current state.
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import TypeVar
 
 from twisted.internet.defer import Deferred
 
@@ -17,8 +16,6 @@ from callfs.runtime.deferreds import is_settled
 from callfs.runtime.fair_queue import Turn
 from callfs.runtime.requesters import Client
 from callfs.runtime.transfer_memory import TransferMemory
-
-T = TypeVar("T")
 
 
 class MustWait(Exception):
@@ -42,7 +39,7 @@ class _Attempts:
 _current: ContextVar[_Attempts | None] = ContextVar("callfs_write_attempts", default=None)
 
 
-async def repeat_after_wait(attempt: Callable[[], Awaitable[T]]) -> T:
+async def repeat_after_wait[T](attempt: Callable[[], Awaitable[T]]) -> T:
     """
     Run a function that makes one write. If that must wait for memory, run the function again after the wait.
 

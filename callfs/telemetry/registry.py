@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
-from typing import Generic, TypeVar
 
 from prometheus_client import CollectorRegistry, Gauge
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4, generate_latest
@@ -15,13 +14,11 @@ from prometheus_client.registry import Collector
 
 from callfs.telemetry.series import Count, Counters, Histograms
 
-M = TypeVar("M", bound=MetricWrapperBase)
-
 ReadByLabel = Callable[[], Mapping[str, int]]
 """A function that returns the current values of a metric, by the value of its only label."""
 
 
-class _Children(dict[tuple[str, ...], M], Generic[M]):
+class _Children[M: MetricWrapperBase](dict[tuple[str, ...], M]):
     """
     A cache of a labeled metric's children, so that the library's locked, validated lookup runs once per child.
     """

@@ -7,8 +7,7 @@ the same route functions.
 
 import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from types import MappingProxyType
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 from urllib.parse import unquote_to_bytes
 
 import msgspec
@@ -21,10 +20,8 @@ from callfs.web.messages import Request, Response
 from callfs.web.query import MUTATING_METHODS, ParameterCheck
 from callfs.web.routing import PATH, Access, RouteEntry, entries_of, route_table
 
-T = TypeVar("T")
-
 _TRANSFER_METHODS = ("GET", "HEAD", "PUT", "POST")
-NO_CAPTURES: Mapping[str, str] = MappingProxyType({})
+NO_CAPTURES: Mapping[str, str] = frozendict()
 
 
 class Target(msgspec.Struct, frozen=True):
@@ -68,7 +65,7 @@ class Match(msgspec.Struct, frozen=True):
 
 
 def _non_path_captures(raw: Mapping[str, str]) -> Mapping[str, str]:
-    return MappingProxyType({name: _decode_segment(value) for name, value in raw.items() if name != PATH})
+    return frozendict({name: _decode_segment(value) for name, value in raw.items() if name != PATH})
 
 
 def _decode_segment(raw: str) -> str:
@@ -117,7 +114,7 @@ class Application:
                 return Match(entry, function, found.groupdict(""))
         return None
 
-    def dispatch(self, method: str, raw_path: str, serve: Callable[[Match], Awaitable[T]]) -> Awaitable[T]:
+    def dispatch[T](self, method: str, raw_path: str, serve: Callable[[Match], Awaitable[T]]) -> Awaitable[T]:
         """
         Let Klein match a request and run ``serve`` for its route. Cancellation propagates to ``serve``.
 

@@ -1,6 +1,6 @@
 """Decoding of small JSON request bodies, and rejection of unexpected bodies and multipart forms."""
 
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 import msgspec
 from msgspec import inspect
@@ -21,11 +21,7 @@ class JsonBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     max_bytes: ClassVar[int] = 64 * 1024
 
 
-T = TypeVar("T", bound=msgspec.Struct)
-B = TypeVar("B", bound=JsonBody)
-
-
-async def read_json(request: Request, body_type: type[B], default: B | None = None) -> B:
+async def read_json[B: JsonBody](request: Request, body_type: type[B], default: B | None = None) -> B:
     """
     Read a request's body, and :func:`decode` it.
 
@@ -35,7 +31,7 @@ async def read_json(request: Request, body_type: type[B], default: B | None = No
     return decode(raw, body_type) if raw or default is None else default
 
 
-def decode(raw: bytes, struct_type: type[T]) -> T:
+def decode[T: msgspec.Struct](raw: bytes, struct_type: type[T]) -> T:
     """
     Decode a JSON object in UTF-8, UTF-16 or UTF-32 into an instance of ``struct_type``.
 

@@ -2,7 +2,6 @@
 
 import math
 from collections.abc import Mapping
-from types import MappingProxyType
 
 import msgspec
 
@@ -17,7 +16,7 @@ from callfs.errors import (
 )
 from callfs.web.messages import Response
 
-STATUS: Mapping[str, int] = MappingProxyType(
+STATUS: Mapping[str, int] = frozendict(
     {
         "BAD_REQUEST": 400,
         "INVALID_PATH": 400,

@@ -26,7 +26,7 @@ import inspect
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from dataclasses import KW_ONLY, dataclass, field
 from functools import cached_property, wraps
-from typing import Any, TypeVar
+from typing import Any
 
 from klein import Klein
 
@@ -43,7 +43,6 @@ PATH = "path"
 
 RouteFunction = Callable[[Any, Request], Coroutine[Any, Any, Response]]
 Handler = Callable[..., Coroutine[Any, Any, Any]]
-H = TypeVar("H", bound=Handler)
 
 
 class Access(enum.Enum):
@@ -97,7 +96,7 @@ class Operation:
     body: Any = None
     returns: Any = None
 
-    def __call__(self, handler: H) -> H:
+    def __call__[H: Handler](self, handler: H) -> H:
         handler.operations = (self, *getattr(handler, "operations", ()))  # type: ignore[attr-defined]
         return handler
 
@@ -179,7 +178,7 @@ def route(
         raise ValueError(f"a pattern must not have a trailing slash: {pattern}")
 
     def declare(handler: Handler) -> RouteFunction:
-        signature = inspect.signature(handler, eval_str=True)
+        signature = inspect.signature(handler)
         body, returns = signature.parameters.get("body"), signature.return_annotation
         entry = RouteEntry(
             pattern,

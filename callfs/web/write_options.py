@@ -9,7 +9,6 @@ import re
 from collections.abc import Mapping
 from contextlib import suppress
 from itertools import starmap
-from types import MappingProxyType
 from typing import Annotated, Literal, get_args
 
 from msgspec import Meta
@@ -115,8 +114,8 @@ _RANGE_START = re.compile(r"[^0-9]*0*([0-9]{1,20})-")
 _RANGE_FROM_ZERO = re.compile(r"[^0-9]*0+-([0-9]{1,20})/([0-9]{1,20})")
 _NO_REMOVAL = {"it applies only when REST or WebDAV deletes or moves an entry": IF_READABLE}
 _MODE = re.compile(r"[0-7]{3,4}")
-_NOTHING: Mapping[str, Options] = MappingProxyType({})
-_NO_PARAMETERS: Mapping[str, str] = MappingProxyType({})
+_NOTHING: Mapping[str, Options] = frozendict()
+_NO_PARAMETERS: Mapping[str, str] = frozendict()
 _DEFAULTS = WriteSpec()
 
 

@@ -90,7 +90,7 @@ def test_a_load_comes_and_goes(start):
 
     with Alongside(work(client, f"/{number}") for number, client in enumerate(clients)):
         wait_for_gauge(node, WORKERS, 2)
-        eventually(lambda: all(map(has_client, [node] * 2, workers(node))), what="clients in both workers")
+        eventually(lambda: all(has_client(node, pid) for pid in workers(node)), what="clients in both workers")
     for client in clients[1:]:
         client.close()
     eventually(lambda: clients[0].exists("/0") and not workers(node), what="no workers", is_costly=True)

@@ -1,6 +1,6 @@
 """What all parts of the contract suite for metadata stores stand on."""
 
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet.defer import Deferred, gatherResults
 
@@ -9,9 +9,6 @@ from callfs.metadata.commands import Command, TakeApart
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Inode
 from tests.support.commands import HOUR, Commands
-
-R = TypeVar("R")
-E = TypeVar("E", bound=Exception)
 
 
 class StoreTests:
@@ -38,7 +35,7 @@ class StoreTests:
         self.make = Commands()
         self.store = await self.open_store()
 
-    async def apply(self, command: Command[R]) -> R:
+    async def apply[R](self, command: Command[R]) -> R:
         """The result of a command."""
         return await self.store.apply(command)
 
@@ -92,7 +89,7 @@ class StoreTests:
         return {entry.blob.id for entry in entries}
 
 
-async def failure(deferred: Deferred[Any], error: type[E]) -> E:
+async def failure[E: Exception](deferred: Deferred[Any], error: type[E]) -> E:
     """What a Deferred fails with, which is of exactly this class."""
     try:
         result = await deferred

@@ -3,7 +3,7 @@ The same random commands for a store and for a plain dict: same results, same re
 """
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from hypothesis import HealthCheck, settings
@@ -42,8 +42,6 @@ from tests.contract.metadata_model import MetadataModel
 from tests.support.commands import Commands
 from tests.tiers import sized
 
-T = TypeVar("T")
-
 NAMES = st.sampled_from(["a", "a", "a", "a", "a!", "a!", "a0", "A", "%", "é"])
 """Mostly the same, so that commands meet."""
 PATHS = st.lists(NAMES, min_size=0, max_size=4).map(lambda names: "/" + "/".join(names))
@@ -81,7 +79,7 @@ class MetadataMachine(RuleBasedStateMachine):
         self.contents[fields["blob"].id] = fields["content"]
         return fields
 
-    def call(self, function: Callable[..., Deferred[T]], *args: Any) -> T:
+    def call[T](self, function: Callable[..., Deferred[T]], *args: Any) -> T:
         """Ask the store."""
         return blockingCallFromThread(reactor, function, *args)
 

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
 from threading import Barrier
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from tests.support.daemon import Daemon, merged
 from tests.support.http import Answer, Body, Client
@@ -17,8 +17,6 @@ from tests.support.ports import free_port
 from tests.support.postgres import PASSWORD as POSTGRES_PASSWORD
 from tests.support.postgres import PostgresServer
 from tests.support.redis import DURABLE, RedisServer
-
-T = TypeVar("T")
 
 WITH_SFTP: Mapping[str, Any] = {"sftp": {}}
 """The settings with which each node serves SFTP on its own address."""
@@ -245,7 +243,7 @@ def running_cluster(
         server.close()
 
 
-def at_once(actions: list[Callable[[], T]]) -> list[T]:
+def at_once[T](actions: list[Callable[[], T]]) -> list[T]:
     """Do all of it at the same moment, each in a thread of its own; the results in order."""
     barrier = Barrier(len(actions))
 

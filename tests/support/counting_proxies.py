@@ -19,13 +19,11 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from psycopg.conninfo import make_conninfo
 
 from tests.support.waiting import eventually
-
-T = TypeVar("T")
 
 _HOST = "127.0.0.1"
 _BLOCK_BYTES = 256 * 1024
@@ -41,7 +39,7 @@ class _Parser(Protocol):
     def from_server(self, data: bytes) -> None: ...
 
 
-class _Proxy(ABC, Generic[T]):
+class _Proxy[T](ABC):
     """
     A TCP proxy that keeps a record of each request.
 

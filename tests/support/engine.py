@@ -6,7 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence
 from pathlib import Path
 from tempfile import mkdtemp
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 from twisted.internet import reactor, task
@@ -50,8 +50,6 @@ from callfs.storage.settings import EngineSettings
 from tests.support import unguarded
 from tests.support.clock import IdleClock
 from tests.support.memory_backend import MemoryBackend
-
-T = TypeVar("T")
 
 NODE = "node-1"
 ALICE = Principal("alice")
@@ -341,7 +339,7 @@ class SteppedStore:
         self.node: LocalNode | None = None
 
     @returns_deferred
-    async def apply(self, command: Command[T]) -> T:
+    async def apply[T](self, command: Command[T]) -> T:
         """See :meth:`IMetadataStore.apply`."""
         name = type(command).__name__
         await self.steps.pass_by(name)
@@ -750,12 +748,12 @@ async def read_all(opened: OpenFile) -> bytes:
         opened.reader.close()
 
 
-def started(coroutine: Coroutine[Deferred[Any], Any, T]) -> Deferred[T]:
+def started[T](coroutine: Coroutine[Deferred[Any], Any, T]) -> Deferred[T]:
     """Start a coroutine."""
     return Deferred.fromCoroutine(coroutine)
 
 
-async def outcome(work: Awaitable[T]) -> T | Exception:
+async def outcome[T](work: Awaitable[T]) -> T | Exception:
     """The result of something, or the error that it failed with."""
     try:
         return await work

@@ -7,7 +7,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from klein import Klein
 from twisted.internet import reactor as global_reactor
@@ -36,7 +36,6 @@ from tests.support.http import Answer, Trust, Wire
 from tests.support.http2 import HTTP2Wire
 from tests.support.memory import transfer_memory
 
-T = TypeVar("T")
 KEY = {"Authorization": "Bearer user"}
 INTERNAL_KEY = {"Authorization": "Bearer internal"}
 SWIFT = SiteSettings(
@@ -258,11 +257,11 @@ class SiteCase(TestCase):
         """What a client needs to verify the site's certificate."""
         return Trust(str(self.trusted))
 
-    def in_thread(self, job: Callable[[], T]) -> Deferred[T]:
+    def in_thread[T](self, job: Callable[[], T]) -> Deferred[T]:
         """Do what blocks."""
         return deferToThread(job)
 
-    def talk_http_2(self, client: Callable[[HTTP2Wire], T]) -> Deferred[T]:
+    def talk_http_2[T](self, client: Callable[[HTTP2Wire], T]) -> Deferred[T]:
         """Let a blocking client talk over an HTTP/2 connection of its own, in a thread."""
 
         def run() -> T:
@@ -271,7 +270,7 @@ class SiteCase(TestCase):
 
         return deferToThread(run)
 
-    def talk_http_3(self, client: Callable[[HTTP3Wire], T], **options: Any) -> Deferred[T]:
+    def talk_http_3[T](self, client: Callable[[HTTP3Wire], T], **options: Any) -> Deferred[T]:
         """Let a blocking client talk over an HTTP/3 connection of its own, in a thread."""
         from tests.support.http3 import HTTP3Wire
 
@@ -287,7 +286,7 @@ class SiteCase(TestCase):
             await stopped
         await self.site.stop(0)
 
-    def talk(self, client: Callable[[Wire], T], **options: Any) -> Deferred[T]:
+    def talk[T](self, client: Callable[[Wire], T], **options: Any) -> Deferred[T]:
         """Let a blocking client talk over a connection of its own, in a thread."""
 
         def run() -> T:

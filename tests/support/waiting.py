@@ -2,18 +2,16 @@
 
 import time
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from tests.support.stopwatch import seconds_since
-
-T = TypeVar("T")
 
 _POLL_SECONDS = 0.02
 _MAX_POLL_SECONDS = 0.25
 _COSTLY_POLL_SECONDS = 0.5
 
 
-def eventually(
+def eventually[T](
     probe: Callable[[], T], *, within_seconds: float = 10.0, what: str = "the condition", is_costly: bool = False
 ) -> T:
     """
@@ -67,7 +65,7 @@ def pace(seconds: float) -> None:
     time.sleep(seconds)
 
 
-def completed(work: Coroutine[Any, Any, T]) -> T:
+def completed[T](work: Coroutine[Any, Any, T]) -> T:
     """Return the result of a coroutine that must finish without waiting."""
     try:
         work.send(None)

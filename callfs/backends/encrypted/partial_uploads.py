@@ -13,7 +13,7 @@ The messages have the contexts ``callfs upload <id> <offset>`` for the record at
 import struct
 from base64 import b64decode, b64encode
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet.defer import Deferred, DeferredLock, succeed
 from zope.interface import implementer
@@ -26,8 +26,6 @@ from callfs.ids import key_number
 from callfs.model import encrypted_size
 from callfs.runtime.deferreds import returns_deferred, shielded
 from callfs.runtime.threads import JobRunner
-
-T = TypeVar("T")
 
 _HEAD = struct.Struct(">I")
 _TAIL = struct.Struct(">IQ")
@@ -141,7 +139,7 @@ class _EncryptedUpload:
     def _key(self) -> Key:
         return self._keys.key(key_number(self.id))
 
-    def _in_turn(self, operation: Callable[..., Awaitable[T]], *args: Any) -> Deferred[T]:
+    def _in_turn[T](self, operation: Callable[..., Awaitable[T]], *args: Any) -> Deferred[T]:
         async def run() -> T:
             async with self._lock:
                 return await operation(*args)

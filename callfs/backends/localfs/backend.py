@@ -6,7 +6,6 @@ import os
 import stat
 from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IReactorFromThreads
@@ -59,8 +58,6 @@ _TOTAL_BUFFER_BYTES = 8 * 1024 * 1024
 _MAX_PRELOADED_BYTES = CHUNK_BYTES
 """The maximum size of a blob that is read when it is opened, if it is in the page cache."""
 _MIN_FLUSH_BYTES = 128 * 1024
-
-T = TypeVar("T")
 
 
 @implementer(ILabelingBackend)
@@ -304,7 +301,7 @@ class LocalBackend:
         return self._reader(path, fd)
 
     @returns_deferred
-    async def _read_job(self, operation: str, path: str, function: Callable[..., T], *args: object) -> T:
+    async def _read_job[T](self, operation: str, path: str, function: Callable[..., T], *args: object) -> T:
         """Run a read-only job on a file or directory, and translate its errors."""
         try:
             return await self._jobs.run(function, *args)
@@ -324,7 +321,7 @@ class LocalBackend:
         return shielded(self._write_job(operation, path(blob_id), function, blob_id))
 
     @returns_deferred
-    async def _write_job(self, operation: str, path: str, function: Callable[..., T], *args: object) -> T:
+    async def _write_job[T](self, operation: str, path: str, function: Callable[..., T], *args: object) -> T:
         try:
             return await self._jobs.run(function, *args)
         except OSError as error:

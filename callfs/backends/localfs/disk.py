@@ -8,7 +8,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
 
 from twisted.internet.defer import succeed
 from twisted.logger import Logger
@@ -29,7 +28,6 @@ _EFSCORRUPTED = 117
 """The error of ext4 and XFS for a damaged inode."""
 
 _log = Logger()
-T = TypeVar("T")
 
 
 class ReservationRefused(InsufficientStorage):
@@ -173,7 +171,7 @@ class FreeSpace:
             return await create(Reservation.IN_STEPS if in_steps else Reservation.IN_FULL)
         raise no_space_error()
 
-    async def retry(self, refusal: ReservationRefused, step: Callable[[], Awaitable[T]]) -> T:
+    async def retry[T](self, refusal: ReservationRefused, step: Callable[[], Awaitable[T]]) -> T:
         """
         Reclaim space and repeat a step whose reservation was refused. Call this on the reactor thread.
 

@@ -5,7 +5,6 @@ import os
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from twisted.internet.defer import Deferred, DeferredLock, succeed
 from twisted.logger import Logger
@@ -24,7 +23,6 @@ from callfs.runtime.threads import ThreadRunner
 
 _LOG_SUFFIX = ".log"
 
-T = TypeVar("T")
 
 _LOGGED_NAMES = {
     "checkpoint": "keep",
@@ -185,12 +183,12 @@ class LocalPartialUpload:
         """See :class:`IPartialUpload`."""
         return self._file.changed_at
 
-    def run(self, function: Callable[..., T], *args: object) -> Deferred[T]:
+    def run[T](self, function: Callable[..., T], *args: object) -> Deferred[T]:
         """Run a job on the file after all earlier jobs have finished."""
         return shielded(self._run(function, *args))
 
     @returns_deferred
-    async def _run(self, function: Callable[..., T], *args: object) -> T:
+    async def _run[T](self, function: Callable[..., T], *args: object) -> T:
         await self._lock.acquire()
         try:
             try:

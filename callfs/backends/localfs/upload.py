@@ -2,7 +2,6 @@
 
 import os
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
@@ -20,8 +19,6 @@ from callfs.runtime.hash_queue import HashQueue
 from callfs.runtime.threads import ThreadRunner
 
 FLUSH_BYTES = 1024 * 1024
-
-T = TypeVar("T")
 
 
 @implementer(IStagedFile)
@@ -206,7 +203,7 @@ class LocalStagedBlob:
             raise ValueError("this blob was committed or aborted")
 
     @returns_deferred
-    async def _run_job(self, operation: str, start: Callable[..., Awaitable[T]], *args: object) -> T:
+    async def _run_job[T](self, operation: str, start: Callable[..., Awaitable[T]], *args: object) -> T:
         """Run a job on the file, and record any failure for the next call."""
         self._busy = True
         try:

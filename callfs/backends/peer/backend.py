@@ -3,7 +3,6 @@
 import re
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
-from typing import TypeVar
 
 import msgspec
 from twisted.internet.defer import Deferred, fail, succeed
@@ -40,8 +39,6 @@ from callfs.runtime.threads import ThreadRunner
 _ID = re.compile(r"[A-Za-z0-9_-]{1,64}")
 _SIZE = re.compile(r"[0-9]{1,18}")
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-
-T = TypeVar("T")
 
 
 @implementer(ILabelingBackend)
@@ -258,5 +255,5 @@ def _parse_mtime(text: str | None) -> int | None:
     return None if moment.tzinfo is None else (moment - _EPOCH) // timedelta(microseconds=1)
 
 
-def _not_supported() -> Deferred[T]:
+def _not_supported[T]() -> Deferred[T]:
     return fail(NotImplementedError("a node's blobs are listed and swept by the node itself"))

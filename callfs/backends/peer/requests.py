@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet.defer import CancelledError
 from twisted.internet.interfaces import IReactorTime
@@ -35,8 +35,6 @@ _TRANSIENT_STATUSES = frozenset((502, 503, 504))
 _LOG_INTERVAL_SECONDS = 30.0
 _PROBE_PATH = "/v1/internal/blobs/" + "0" * 26
 """A valid blob ID that is never generated. A node responds with 404 if it has its disk, and with 503 if not."""
-
-T = TypeVar("T")
 
 
 class BlobExists(Exception):
@@ -228,7 +226,7 @@ class PeerSession:
             inactivity_seconds,
         )
 
-    async def _call(self, operation: str, request: Callable[..., Awaitable[T]], *args: object) -> T:
+    async def _call[T](self, operation: str, request: Callable[..., Awaitable[T]], *args: object) -> T:
         """Make a request if the circuit breaker allows it, and record the outcome."""
         context = self.context
         if self._breaker.state is not BreakerState.CLOSED:

@@ -1,14 +1,11 @@
 """The parts of the read cache that the layers above it know."""
 
 from collections.abc import Callable, Collection, Iterable, Sequence
-from typing import ParamSpec, Protocol, TypeVar
+from typing import Protocol
 
 import msgspec
 
 from callfs.backends.interfaces import IBlobBackend
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _ID_LENGTH = 26
 
@@ -145,5 +142,5 @@ class ICacheDirectory(Protocol):
 class ICacheThreads(Protocol):
     """Threads whose callers stop waiting for a slow disk."""
 
-    async def run(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    async def run[**P, T](self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run a function. Raises ``OSError`` if it fails or takes too long."""

@@ -3,16 +3,12 @@
 import errno
 import math
 from collections.abc import Callable, Sequence
-from typing import ParamSpec, TypeVar
 
 from twisted.internet.interfaces import IReactorTime
 
 from callfs.errors import StartupError
 from callfs.runtime.deferreds import shielded, with_timeout
 from callfs.runtime.threads import JobRunner
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 def too_slow() -> OSError:
@@ -40,7 +36,7 @@ class CacheThreads:
         earliest = min((each[0] for each in self._deadlines if each), default=math.inf)
         return earliest <= self._clock.seconds()
 
-    async def run(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    async def run[**P, T](self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """
         Run a function in the thread that has the least to do. It continues after a timeout.
 

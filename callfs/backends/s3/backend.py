@@ -1,7 +1,7 @@
 """The backend that stores blobs as objects in an S3 bucket."""
 
 from collections.abc import Awaitable, Callable, Collection, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IReactorTime
@@ -101,9 +101,6 @@ def _log_error(error: S3Fault, settings: S3Settings, operation: str, blob_id: st
         code=error.code if isinstance(error, S3Refusal) else type(error).__name__,
         advice=advice(error, settings),
     )
-
-
-T = TypeVar("T")
 
 
 @implementer(IBlobBackend, ICopyingBackend, IJoiningBackend, IRangeBackend, ISidecarBackend)
@@ -268,7 +265,7 @@ class S3Backend:
         """Delete the object of :meth:`write_probe`."""
         await self._with_advice(self._objects.delete(self._keys.peer_probe(token)))
 
-    async def _with_advice(self, work: Awaitable[T]) -> T:
+    async def _with_advice[T](self, work: Awaitable[T]) -> T:
         try:
             return await work
         except S3Fault as error:
@@ -543,13 +540,13 @@ class S3Backend:
         return shielded(self._translate_write(operation, blob_id, start()))
 
     @returns_deferred
-    async def _translate_write(self, operation: str, blob_id: str, work: Awaitable[T]) -> T:
+    async def _translate_write[T](self, operation: str, blob_id: str, work: Awaitable[T]) -> T:
         try:
             return await work
         except S3Fault as error:
             raise translate_write_error(error, self._settings, operation, blob_id) from error
 
-    async def _translate_read(self, operation: str, blob_id: str, work: Awaitable[T]) -> T:
+    async def _translate_read[T](self, operation: str, blob_id: str, work: Awaitable[T]) -> T:
         try:
             return await work
         except S3Fault as error:

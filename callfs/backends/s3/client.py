@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Coroutine, Mapping
 from email.utils import parsedate_to_datetime
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IReactorTime
@@ -23,8 +23,6 @@ _MAX_RESPONSE_BYTES = 16 * 1024 * 1024
 _CHECKSUM = "x-amz-checksum"
 _CODED_STATUSES = frozenset({400, 401, 404, 405})
 """Statuses for which S3 always includes an error code in the body."""
-
-T = TypeVar("T")
 
 
 class S3Client:
@@ -95,7 +93,7 @@ class S3Client:
         self._is_aborted = False
         self._pauses: set[Deferred[None]] = set()
 
-    async def request(self, request: S3Request, policy: RetryPolicy, parse: Callable[[S3Response], T]) -> T:
+    async def request[T](self, request: S3Request, policy: RetryPolicy, parse: Callable[[S3Response], T]) -> T:
         """
         Send a request and read the whole response.
 
@@ -114,7 +112,7 @@ class S3Client:
 
         return await self._with_retries(attempt, policy)
 
-    async def open(self, request: S3Request, policy: RetryPolicy, parse: Callable[[StreamingResponse], T]) -> T:
+    async def open[T](self, request: S3Request, policy: RetryPolicy, parse: Callable[[StreamingResponse], T]) -> T:
         """
         Send a request and leave the response body to the caller, who must read it completely or abort it.
 
@@ -143,7 +141,7 @@ class S3Client:
         """Close all connections."""
         await self._transport.close()
 
-    async def _with_retries(self, attempt: Callable[[float], Coroutine[Any, Any, T]], policy: RetryPolicy) -> T:
+    async def _with_retries[T](self, attempt: Callable[[float], Coroutine[Any, Any, T]], policy: RetryPolicy) -> T:
         ends_at_seconds, attempts, renewed = self.clock.seconds() + policy.total_seconds, 0, False
         retry_until_seconds = ends_at_seconds
         while True:

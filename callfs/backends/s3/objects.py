@@ -4,7 +4,6 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from email.utils import parsedate_to_datetime
-from typing import TypeVar
 
 from callfs.backends.s3.client import S3Client, read_all
 from callfs.backends.s3.errors import ForeignReply, IncompleteListing, S3Refusal, S3Unreachable
@@ -21,8 +20,6 @@ from callfs.backends.s3.xml import (
     parse_objects,
 )
 from callfs.runtime.http.response_body import ResponseBody
-
-T = TypeVar("T")
 
 LIST_PAGE_SIZE = 1000
 _SMALL_BYTES = 64 * 1024
@@ -261,7 +258,7 @@ def check_empty(response: S3Response) -> None:
         raise ForeignReply(response.operation, response.status, page_text(response.body))
 
 
-def body_parser(parse: Callable[[bytes], T]) -> Callable[[S3Response], T]:
+def body_parser[T](parse: Callable[[bytes], T]) -> Callable[[S3Response], T]:
     """Turn a body parser into a response parser, which raises ``ForeignReply`` if the body cannot be parsed."""
 
     def parse_response(response: S3Response) -> T:

@@ -6,7 +6,7 @@ However, an unverified bucket must be neither swept for orphans nor written to.
 """
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet.defer import Deferred, fail
 
@@ -19,8 +19,6 @@ from callfs.backends.interfaces import (
 )
 from callfs.errors import PeerUnavailable
 from callfs.runtime.interface_proxies import make_proxy
-
-T = TypeVar("T")
 
 
 class StartupGate:
@@ -46,7 +44,7 @@ class StartupGate:
             self.is_open = True
             self.on_opened()
 
-    def _call(self, name: str, method: Callable[..., Deferred[T]], *args: Any, **kwargs: Any) -> Deferred[T]:
+    def _call[T](self, name: str, method: Callable[..., Deferred[T]], *args: Any, **kwargs: Any) -> Deferred[T]:
         if self.is_open or name == "close":
             return method(*args, **kwargs)
         return fail(PeerUnavailable("The storage for this content has been unavailable since this node started."))

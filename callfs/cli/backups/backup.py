@@ -18,7 +18,6 @@ from callfs.cli.backups.order import Order
 from callfs.cli.backups.pruning import planned_line, run_prune
 from callfs.cli.backups.recording import is_scheduled
 from callfs.cli.backups.verifying import run_verify
-from callfs.cli.files.common import F
 from callfs.cli.json_report import json_report
 from callfs.cli.keys import command_keys, key_file_option
 from callfs.cli.options import config_option, config_path, load_configuration
@@ -42,7 +41,7 @@ from callfs.offline.saved_settings import SettingsOrder
 from callfs.runtime.threads import ThreadRunner
 
 
-def _calendar_option(name: str, periods: str) -> Callable[[F], F]:
+def _calendar_option[F: Callable[..., Any]](name: str, periods: str) -> Callable[[F], F]:
     text = f"Keep the last backup of each of the N latest {periods} that have one."
     return click.option(name, metavar="N", type=click.IntRange(min=1), help=text)
 

@@ -6,7 +6,7 @@ import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 from cryptography import x509
@@ -23,13 +23,11 @@ from callfs.runtime.certificates import CertificateAuthority, certificate_pem, g
 from callfs.runtime.durable_files import replace_durably
 from callfs.runtime.quantities import text_from_seconds
 
-F = TypeVar("F", bound=Callable[..., Any])
-
 TOKEN_VARIABLE = "CALLFS_JOIN_TOKEN"  # noqa: S105 - a variable's name
 _MAX_TOKEN_CHARACTERS = 1024
 
 
-def token_options(function: F) -> F:
+def token_options[F: Callable[..., Any]](function: F) -> F:
     """Add the options ``--expires`` and ``--token-file``."""
     expires = click.option(
         "--expires",

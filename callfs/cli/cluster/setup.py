@@ -9,7 +9,7 @@ from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import urlsplit
 
 import click
@@ -54,8 +54,6 @@ from callfs.raft.types import bootstrap_write
 from callfs.runtime.certificates import CertificateAuthority, general_name
 from callfs.runtime.durable_files import replace_durably
 
-F = TypeVar("F", bound=Callable[..., Any])
-
 _MIN_FAULT_TOLERANT_VOTERS = 3
 _ADDING_HINT = "To add a node, run 'callfs cluster token'."
 
@@ -69,7 +67,7 @@ def _parse_address(_ctx: click.Context, _parameter: click.Parameter, text: str |
     return address
 
 
-def node_options(function: F) -> F:
+def node_options[F: Callable[..., Any]](function: F) -> F:
     """Add the options that ``init`` and ``join`` share."""
     directory = click.Path(file_okay=False, path_type=Path)
     options = (

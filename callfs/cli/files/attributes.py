@@ -5,7 +5,6 @@ import re
 from collections.abc import Callable, Iterator
 from functools import cache, partial
 from posixpath import normpath
-from typing import TypeVar
 
 import click
 
@@ -15,8 +14,6 @@ from callfs.cli.files.remote_paths import Servers
 from callfs.client import CallFSError, Client, Entry, NotAFile, NotFound, PermissionDenied
 from callfs.client.parallel import IN_FLIGHT
 from callfs.runtime.portable import quote
-
-R = TypeVar("R")
 
 _CLAUSE = re.compile(r"([ugoa]*)([-+=])([rwxX]*)")
 _CLASSES = {"u": 0o700, "g": 0o070, "o": 0o007, "a": 0o777}
@@ -171,7 +168,7 @@ def _print_tags(entry: Entry, as_json: bool) -> None:
         click.echo(printable(f"{entry.path}: {tags or '(no tags)'}"))
 
 
-def _apply(
+def _apply[R](
     function: Callable[[Client, Entry], R],
     patterns: tuple[str, ...],
     recursive: bool,

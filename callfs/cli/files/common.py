@@ -3,7 +3,7 @@
 import json
 from collections.abc import Callable
 from datetime import datetime
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -11,18 +11,16 @@ from callfs.cli.output import size_text
 from callfs.client import Entry
 from callfs.client.parallel import IN_FLIGHT
 
-F = TypeVar("F", bound=Callable[..., Any])
-
 LARGE_JOBS = 4
 """The default number of concurrent transfers of large files. More would only compete for the link and the disk."""
 
 
-def json_option(function: F) -> F:
+def json_option[F: Callable[..., Any]](function: F) -> F:
     """Add the ``--json`` option to a command."""
     return click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")(function)
 
 
-def jobs_option(function: F) -> F:
+def jobs_option[F: Callable[..., Any]](function: F) -> F:
     """Add the ``--jobs`` option to a command. Its default is ``None``."""
     return click.option(
         "-j",
@@ -32,7 +30,7 @@ def jobs_option(function: F) -> F:
     )(function)
 
 
-def implied_option(*names: str, help: str) -> Callable[[F], F]:
+def implied_option[F: Callable[..., Any]](*names: str, help: str) -> Callable[[F], F]:
     """Accept a flag of the Unix command of the same name that requests what this command always does."""
     return click.option(*names, is_flag=True, expose_value=False, help=help)
 

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from operator import attrgetter
-from typing import NoReturn, TypeGuard, TypeVar
+from typing import NoReturn, TypeGuard
 
 import click
 from click.globals import pop_context, push_context
@@ -38,9 +38,6 @@ from callfs.client.downloads import DownloadStalled
 from callfs.client.errors import is_local_error
 from callfs.client.parallel import FEW_AHEAD, IN_FLIGHT, run_all
 from callfs.client.retries import GATEWAY_STATUSES, on_busy
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 FAILURE_STATUS = 1
 USAGE_STATUS = 2
@@ -146,7 +143,7 @@ def continuing(report: Callable[[Exception, str], object], label: str = "") -> I
         report(error, label)
 
 
-def attempt_all(
+def attempt_all[T, R](
     function: Callable[[T], R],
     items: Iterable[T],
     report: Callable[[Exception, str], object],

@@ -1,8 +1,10 @@
 """Parses and formats the quotas of directories and users."""
 
+from collections.abc import Callable
+from typing import Any
+
 import click
 
-from callfs.cli.files.common import F
 from callfs.cli.files.failures import UsageFailure
 from callfs.cli.output import count_text, size_text
 from callfs.cli.quantities import Size
@@ -11,7 +13,7 @@ NO_LIMIT = "none"
 _QUOTA = Size(off=NO_LIMIT, limit="8192TiB", is_large=True)
 
 
-def quota_options(function: F) -> F:
+def quota_options[F: Callable[..., Any]](function: F) -> F:
     """Add the options ``--quota`` and ``--quota-files``, whose values :func:`parse_quota` takes."""
     size = click.option(
         "--quota", type=_QUOTA, metavar="SIZE|none", help="Maximum total size of the files, such as 10GiB."
@@ -20,7 +22,7 @@ def quota_options(function: F) -> F:
     return size(files(function))
 
 
-def child_quota_options(function: F) -> F:
+def child_quota_options[F: Callable[..., Any]](function: F) -> F:
     """Add the options ``--child-quota`` and ``--child-quota-files``, likewise."""
     size = click.option(
         "--child-quota", type=_QUOTA, metavar="SIZE|none", help="Maximum size of each subdirectory, such as 500MB."

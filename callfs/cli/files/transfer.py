@@ -6,11 +6,12 @@ import sys
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import click
 
 from callfs.cli.files.browse import write_to_stdout
-from callfs.cli.files.common import F, implied_option, jobs_option, printable
+from callfs.cli.files.common import implied_option, jobs_option, printable
 from callfs.cli.files.copiers import Downloader, Uploader
 from callfs.cli.files.excludes import Excludes, is_sync_state
 from callfs.cli.files.failures import (
@@ -62,7 +63,7 @@ _dry_run_option = click.option(
 )
 
 
-def default_modes_option(function: F) -> F:
+def default_modes_option[F: Callable[..., Any]](function: F) -> F:
     """Add the ``--default-modes`` option to a command."""
     return click.option(
         "--default-modes", is_flag=True, help="Do not make the copies of private files and directories private."

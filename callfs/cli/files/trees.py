@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from callfs.cli.files.failures import EXPECTED_ERRORS, is_fatal
 from callfs.client import Entry
@@ -98,15 +98,12 @@ class Node(Protocol):
         """The path relative to the tree's root."""
 
 
-N = TypeVar("N", bound=Node)
-
-
 def path_bytes(node: Node) -> bytes:
     """Return a node's position in bytewise path order."""
     return node.path.encode("utf-8", "surrogateescape")
 
 
-def walk(
+def walk[N: Node](
     top: N,
     children: Callable[[N], Iterable[N]],
     on_error: Callable[[Exception, N], object],

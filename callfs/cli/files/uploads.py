@@ -1,8 +1,11 @@
 """``callfs upload``: lists and deletes unfinished resumable and multipart uploads."""
 
+from collections.abc import Callable
+from typing import Any
+
 import click
 
-from callfs.cli.files.common import F, json_option, local_time, print_json, utc_time
+from callfs.cli.files.common import json_option, local_time, print_json, utc_time
 from callfs.cli.files.failures import STATUS_HELP, attempt_all, hint, report_failures
 from callfs.cli.files.remote_paths import RemotePath, Servers
 from callfs.cli.options import selected_server, server_option
@@ -27,7 +30,7 @@ def upload() -> None:
     """List and delete unfinished uploads, which use disk space until they expire. To upload, use `callfs put`."""
 
 
-def _server_option(function: F) -> F:
+def _server_option[F: Callable[..., Any]](function: F) -> F:
     name = click.option("--name", default="", help="The same as --server.")
     return server_option("Use this server from `callfs login`.")(name(function))
 

@@ -11,7 +11,7 @@ import ssl
 import threading
 from collections.abc import Callable
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import click
 import msgspec
@@ -26,9 +26,6 @@ from callfs.jobs.health.acme import ISSUED_FILE
 from callfs.model import Instance
 from callfs.offline.reporting import CommandFailed
 from callfs.offline.salvage.survey import MAX_READ_BYTES, FoundBlob, LocalDisk
-
-T = TypeVar("T")
-
 
 _ROUTE = "/v1/internal/rebuild"
 _MAX_REQUEST_BYTES = 4096
@@ -76,7 +73,7 @@ class RemoteDisk:
     def finish(self) -> None:
         self._call(type(None), method="finish")
 
-    def _call(self, result: type[T], **request: Any) -> T:
+    def _call[T](self, result: type[T], **request: Any) -> T:
         try:
             return msgspec.convert(connect(self._config, self._url, _SURVEY_SECONDS).post(_ROUTE, request), result)
         except (DaemonFailure, msgspec.ValidationError) as error:

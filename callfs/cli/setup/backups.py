@@ -201,7 +201,9 @@ class Retention:
 
     def extended(self, periods: Periods) -> Retention:
         """Return rules that also keep what some calendar rules keep."""
-        return Retention(self.newest, Periods(*map(max, astuple(self.periods or periods), astuple(periods))))
+        return Retention(
+            self.newest, Periods(*map(max, astuple(self.periods or periods), astuple(periods), strict=True))
+        )
 
     def as_options(self) -> str:
         """Return the rules as options of ``callfs backup``."""

@@ -4,7 +4,6 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 import click
 import msgspec
@@ -13,8 +12,6 @@ from callfs.cli.files.common import printable
 from callfs.cli.files.failures import UsageFailure
 from callfs.cli.setup.checks import WrongAnswer
 from callfs.runtime.durable_files import replace_durably
-
-T = TypeVar("T")
 
 NONE = "none"
 _KEPT = Path("/run/callfs-setup.answers")
@@ -41,7 +38,7 @@ class Prompter:
         if self._kept and self.is_interactive:
             click.echo("The defaults are your answers from the last attempt, except for secrets.", err=True)
 
-    def ask(
+    def ask[T](
         self, question: str, option: str, given: str | None, present: str | None, check: Callable[[str], T]
     ) -> T:
         """
@@ -83,7 +80,7 @@ class Prompter:
         _KEPT.unlink(missing_ok=True)
 
 
-def until_valid(ask: Callable[[], T]) -> T:
+def until_valid[T](ask: Callable[[], T]) -> T:
     """Repeat a question until its answer is not wrong."""
     while True:
         try:

@@ -8,7 +8,6 @@ outcome is unclear, the agreement on the path is voided, which at worst causes a
 
 import hashlib
 from collections.abc import Callable, Container, Iterable, Mapping
-from typing import TypeVar
 
 from callfs.cli.files.failures import Skipped
 from callfs.cli.two_way.disk import STAGED, Disk
@@ -35,8 +34,6 @@ from callfs.cli.two_way.state import State, Table
 from callfs.cli.two_way.trash import Trash, move_with_parents
 from callfs.client import Change
 from callfs.client.readers import LOCAL, PRIVATE
-
-V = TypeVar("V")
 
 _UNRECORDED = (
     Action.MEASURE,
@@ -318,7 +315,7 @@ class Journal:
             return UNMEASURED
 
 
-def _move_keys(table: Table[V], moves: Mapping[str, str]) -> None:
+def _move_keys[V](table: Table[V], moves: Mapping[str, str]) -> None:
     """Move the rows at and below some paths."""
     sources = Subtrees(moves)
     rows = [(path, value, source) for path, value in table.items() if (source := sources.root_of(path))]

@@ -9,7 +9,7 @@ import sqlite3
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any, NamedTuple, Protocol, TypeVar, cast
+from typing import Any, NamedTuple, Protocol, cast
 
 from callfs.cli.two_way import halts
 from callfs.cli.two_way.planning.values import (
@@ -23,8 +23,6 @@ from callfs.cli.two_way.planning.values import (
     is_file,
     weak_identity,
 )
-
-V = TypeVar("V")
 
 
 class Sent(NamedTuple):
@@ -70,7 +68,7 @@ clears these columns wherever it would make their values wrong.
 """
 
 
-class Table(dict[str, V]):
+class Table[V](dict[str, V]):
     """
     A mapping that remembers which keys :meth:`put` has changed. No other method may modify it.
 

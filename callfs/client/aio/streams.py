@@ -6,15 +6,13 @@ import io
 import threading
 from collections import deque
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterator
-from typing import Any, Protocol, Self, TypeVar
+from typing import Any, Protocol, Self
 
 from callfs.client import calls
 from callfs.client.aio.threads import Pool, Threads, in_task
 from callfs.client.bodies import CHUNK_BYTES, Content
 from callfs.client.changes import Change, Watch
 from callfs.client.downloads import Download
-
-T = TypeVar("T")
 
 
 class AsyncReader(Protocol):
@@ -38,7 +36,7 @@ def blocking_chunks(content: Any) -> Iterator[bytes] | None:
     return None
 
 
-class Listing(AsyncIterator[T]):
+class Listing[T](AsyncIterator[T]):
     """The items of a blocking listing, which a thread fetches one page at a time."""
 
     def __init__(self, threads: Threads, items: Iterator[T]) -> None:
@@ -153,7 +151,7 @@ class AsyncDownload:
         with self._in_use:
             self._download.close()
 
-    async def _run(self, operation: Callable[[], T]) -> T:
+    async def _run[T](self, operation: Callable[[], T]) -> T:
         def run() -> tuple[T, int]:
             with self._in_use:
                 self._download.seek(self._position)

@@ -9,11 +9,9 @@ from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from enum import Enum
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from callfs.client import calls
-
-T = TypeVar("T")
 
 _is_in_callback = ContextVar("callfs.client.is_in_callback", default=False)
 
@@ -42,7 +40,7 @@ class Threads:
         self._limit = limit
         self._executors: dict[Pool, ThreadPoolExecutor] = {}
 
-    async def run(self, function: Callable[[], T], pool: Pool = Pool.REQUESTS) -> T:
+    async def run[T](self, function: Callable[[], T], pool: Pool = Pool.REQUESTS) -> T:
         """Return the result of a function. A cancellation does not wait for the thread to clean up."""
         call, context = _TaskCall(), copy_context()
         context.run(calls.current.set, call)

@@ -16,7 +16,7 @@ import os
 import sqlite3
 import zlib
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote
 
 import msgspec
@@ -53,7 +53,6 @@ _WAL_SIZE_LIMIT_BYTES = 64 * 1024 * 1024
 _CHECKSUM_BYTES = 8
 _PAGE_BYTES = 4096
 
-T = TypeVar("T")
 
 _encode = msgspec.msgpack.Encoder().encode
 _RUN: msgspec.msgpack.Decoder[tuple[Entry, ...]] = msgspec.msgpack.Decoder(tuple[Entry, ...])
@@ -295,7 +294,7 @@ class LogFile:
         self._max_index = saved.entries[-1].index if saved.entries else point.index
         return StoredLog(identity, self._load_fact("cluster", str, ""), saved)
 
-    def _load_fact(self, name: str, kind: type[T], default: Any) -> T:
+    def _load_fact[T](self, name: str, kind: type[T], default: Any) -> T:
         rows = self.connection.execute("SELECT value, checksum FROM facts WHERE name = ?", (name,)).fetchall()
         if not rows:
             value: T = default

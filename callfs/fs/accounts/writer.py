@@ -4,7 +4,6 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 import msgspec
 from twisted.internet.task import deferLater
@@ -39,7 +38,6 @@ from callfs.metadata.records import DropRecords, RecordKind, SetRecord, key_rang
 from callfs.model import INTERNAL_USER, Principal
 from callfs.runtime.recovering import recovering
 
-R = TypeVar("R")
 Write = SetRecord | DropRecords
 
 SETTLE_SECONDS = TRUST_SECONDS + 0.2
@@ -52,7 +50,7 @@ _MAX_ATTEMPTS = 200
 
 
 @dataclass(frozen=True)
-class Change(Generic[R]):
+class Change[R]:
     """
     The writes of one atomic change, and the result for its caller.
 
@@ -98,7 +96,7 @@ class Account:
         yield from (drop(KEYS, key_id) for key_id in self.user.keys if key_id not in keys)
 
 
-def drop(kind: RecordKind[R], name: str) -> DropRecords:
+def drop[R](kind: RecordKind[R], name: str) -> DropRecords:
     """Return the write that deletes a record, whatever its value."""
     return DropRecords(*key_range(kind.prefix + name))
 
@@ -191,7 +189,7 @@ def no_such_user(name: str) -> NotFound:
 
 
 @recovering  # a recovery begins with a sign-in and the revocation of a key
-async def commit(context: FileContext, plan: Callable[[], Awaitable[Change[R]]], settle: bool = True) -> R:
+async def commit[R](context: FileContext, plan: Callable[[], Awaitable[Change[R]]], settle: bool = True) -> R:
     """
     Plan a change and commit it, planning again after a write conflict.
 

@@ -1,10 +1,7 @@
 """Pages of S3 listings: a marker, a limit, and the grouping of keys into common prefixes."""
 
 from dataclasses import dataclass, field
-from typing import Generic, Protocol, TypeVar
-
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
+from typing import Protocol
 
 _LAST_CHARACTER = "\U0010ffff"
 
@@ -30,10 +27,10 @@ class KeyRange:
         return None if end < 0 else key[: end + len(self.delimiter)]
 
 
-class Cursor(Protocol[T_co]):
+class Cursor[T](Protocol):
     """A source of entries that have the listing's prefix, in key order. Several entries may have the same key."""
 
-    async def next(self) -> tuple[str, T_co] | None:
+    async def next(self) -> tuple[str, T] | None:
         """Return the next key and its entry, or ``None`` at the end."""
 
     def seek(self, key: str) -> None:
@@ -41,7 +38,7 @@ class Cursor(Protocol[T_co]):
 
 
 @dataclass
-class KeyPage(Generic[T]):
+class KeyPage[T]:
     """
     One page of a listing.
 
@@ -59,7 +56,7 @@ class KeyPage(Generic[T]):
         return self.entries[-1][1] if self.entries and self.entries[-1][0] == self.last else None
 
 
-async def read_page(cursor: Cursor[T], keys: KeyRange) -> KeyPage[T]:
+async def read_page[T](cursor: Cursor[T], keys: KeyRange) -> KeyPage[T]:
     """
     Return the next page of a cursor.
 

@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Coroutine, Sequence
 from contextlib import suppress
 from itertools import compress
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet.defer import Deferred
 
@@ -45,8 +45,6 @@ from callfs.permissions import Access, check_scope, may_read_entry
 from callfs.runtime.deferreds import gather_all
 from callfs.runtime.in_flight import map_in_order
 
-T = TypeVar("T")
-
 _CONCURRENT_PRUNES = 64
 
 
@@ -78,7 +76,7 @@ class Buckets:
         """Raise :class:`callfs.errors.ServiceUnavailable` during a rolling upgrade."""
         require(self._context.metadata, Feature.FORMAT_3, "the S3 API")
 
-    def in_background(self, work: Coroutine[Deferred[Any], Any, T]) -> Deferred[T]:
+    def in_background[T](self, work: Coroutine[Deferred[Any], Any, T]) -> Deferred[T]:
         """Start work that continues if its caller is canceled, and that a shutdown waits for."""
         return self._context.background.run(work)
 
@@ -254,7 +252,7 @@ class Buckets:
         return list(compress(empty, await gather_all([metadata.apply(command) for command in commands])))
 
 
-def _in_groups(items: Sequence[T]) -> list[Sequence[T]]:
+def _in_groups[T](items: Sequence[T]) -> list[Sequence[T]]:
     return [items[start : start + _CONCURRENT_PRUNES] for start in range(0, len(items), _CONCURRENT_PRUNES)]
 
 

@@ -8,7 +8,6 @@ after an interruption: the history below a directory is found through that direc
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
 
 import msgspec
 from twisted.internet.task import deferLater
@@ -28,8 +27,6 @@ from callfs.metadata.history.lineage import ARRIVALS
 from callfs.metadata.history.traces import trace_keys
 from callfs.metadata.records import DropRecords, key_range, truncated
 from callfs.model import NO_PRECONDITIONS, ROOT_INODE_ID, Inode, Principal
-
-R = TypeVar("R")
 
 _BATCH_SIZE = 20
 """This keeps each command as short as a few writes."""
@@ -136,7 +133,7 @@ async def take_apart_removed_trees(context: FileContext) -> None:
         count = (await _apply_and_pause(context, command)).count
 
 
-async def _apply_and_pause(context: FileContext, command: Command[R]) -> R:
+async def _apply_and_pause[R](context: FileContext, command: Command[R]) -> R:
     """Apply a command, and then leave the store to other requests for as long as that took."""
     began_seconds = context.clock.seconds()
     result = await context.metadata.apply(command)

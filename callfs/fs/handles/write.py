@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import closing, suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
@@ -44,10 +44,8 @@ RETRY_SECONDS = 30.0
 KEEP_RETRY_SECONDS = 3600.0
 """How long content waits for the metadata store in order to enter the trash."""
 
-T = TypeVar("T")
 
-
-async def despite_outage(
+async def despite_outage[T](
     context: FileContext, attempt: Callable[[], Awaitable[T]], seconds: float = RETRY_SECONDS
 ) -> T:
     """Repeat a step of publishing through a short outage, because the client cannot repeat closing a file."""

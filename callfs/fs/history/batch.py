@@ -7,7 +7,6 @@ common, which is a path, a file or a document.
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Set
 from contextlib import aclosing
-from typing import Generic, TypeVar
 
 from callfs.fs.history.cursors import Pass
 from callfs.fs.history.timeline import Timeline
@@ -16,14 +15,12 @@ from callfs.metadata.history.lineage import document_id, lineage_of
 from callfs.model import Inode
 from callfs.runtime.in_flight import IN_FLIGHT, in_order
 
-R = TypeVar("R")
-
 MAX_STEPS = 4 * IN_FLIGHT
 _MAX_POSITIONS = 1000
 """A request can end only between batches, so a batch also ends after this many positions of the scan."""
 
 
-class Batch(Generic[R]):
+class Batch[R]:
     """
     The queued steps. It is false if there are none.
 

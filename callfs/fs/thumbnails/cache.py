@@ -20,14 +20,11 @@ import threading
 from collections.abc import Callable, Collection
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import TypeVar
 
 from twisted.logger import Logger
 
 from callfs.encryption.keys import Key
 from callfs.encryption.messages import MessageDamaged, context_of, decrypt, encrypt
-
-T = TypeVar("T")
 
 FILE_NAME = "thumbnail-cache.sqlite3"
 MAX_MEMORY_BYTES = 32 << 20
@@ -141,7 +138,7 @@ class Cache:
 
         self._work_or_delete(remove)
 
-    def _work_or_delete(self, work: Callable[[sqlite3.Connection], T | None]) -> T | None:
+    def _work_or_delete[T](self, work: Callable[[sqlite3.Connection], T | None]) -> T | None:
         """Return the result of some work. Without a result, delete the database, or fail if it remains."""
         if (self._path is None or self._path.exists()) and (result := self._in_transaction(work)) is not None:
             return result
@@ -201,7 +198,7 @@ class Cache:
         usage = shutil.disk_usage(self._path.parent)
         return usage.free > self._min_free_bytes(usage.total) + _MARGIN_BYTES
 
-    def _in_transaction(self, work: Callable[[sqlite3.Connection], T]) -> T | None:
+    def _in_transaction[T](self, work: Callable[[sqlite3.Connection], T]) -> T | None:
         if not self._max_bytes:
             return None
         with self._lock:

@@ -16,7 +16,6 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 from msgspec.structs import astuple
 from twisted.internet.defer import Deferred, succeed
@@ -58,8 +57,6 @@ _CAUSED_BY_IMAGE = {
 }
 """The exit statuses that the same image would cause again. A SIGKILL, for example, says nothing about it."""
 _log = Logger()
-
-T = TypeVar("T")
 
 
 class _Process:
@@ -122,7 +119,7 @@ class _Process:
             data += piece
         return bytes(data)
 
-    def _wait_for(self, call: Callable[..., T], argument: object) -> T:
+    def _wait_for[T](self, call: Callable[..., T], argument: object) -> T:
         """Make a call on the socket. Raise ``TimeoutError`` once the image has had its time."""
         while (seconds := self._remaining_seconds()) > 0:
             self.socket.settimeout(seconds)

@@ -3,7 +3,6 @@
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredList, DeferredQueue
 from twisted.logger import Logger
@@ -24,7 +23,6 @@ from callfs.runtime.in_flight import filter_in_order
 from callfs.runtime.requesters import Client, Requester
 from callfs.runtime.threads import JobRunner
 
-T = TypeVar("T")
 FindFile = Callable[[str], Awaitable[Inode | None]]
 """A function that returns the inode with an ID."""
 
@@ -161,7 +159,7 @@ class Generator:
             after_name = page[-1][0]
         await self._use_cache_or_fail(self._cache.remove, [])  # the write-ahead log can have evicted entries
 
-    async def _use_cache_or_fail(self, method: Callable[..., T], *args: object) -> T:
+    async def _use_cache_or_fail[T](self, method: Callable[..., T], *args: object) -> T:
         """Call a method of the cache under the current key, after the results that are on their way into it."""
         async with self._changing:
             self._cache.encryption_key = await self._disk_key()
@@ -189,7 +187,7 @@ class Generator:
         await self._threads.run(self._cache.close)
         self._pool.stop()
 
-    async def _use_cache(self, method: Callable[..., T], *args: object) -> T | None:
+    async def _use_cache[T](self, method: Callable[..., T], *args: object) -> T | None:
         """Call a method of the cache under the current key. Skip it if that key is unknown or missing."""
         try:
             self._cache.encryption_key = await self._disk_key()

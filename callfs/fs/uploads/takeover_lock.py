@@ -1,7 +1,7 @@
 """A lock that is held by one request at a time, and that a newer request can take over."""
 
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredLock
 from twisted.internet.interfaces import IReactorTime
@@ -11,8 +11,6 @@ from callfs.runtime.deferreds import with_timeout
 
 TAKEOVER_TIMEOUT_SECONDS = 0.7
 """How long a request waits for the previous one to stop. Clients should get a response within a second."""
-
-T = TypeVar("T")
 
 
 class _Holder:
@@ -47,7 +45,7 @@ class TakeoverLock:
         """Whether no request holds the lock."""
         return not self._lock.locked
 
-    async def run(
+    async def run[T](
         self,
         work: Callable[[], Coroutine[Deferred[Any], Any, T]],
         preemptible: bool = False,

@@ -3,7 +3,7 @@
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import msgspec
 
@@ -11,8 +11,6 @@ from callfs.fs.usage.records import TOTALS, USERS, UserTotals, member_name
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.quotas import USER_PREFIX, Totals
 from callfs.metadata.records import DropRecords, RecordKind, SetRecord, Stored, key_range, prefix_range
-
-V = TypeVar("V")
 
 _PAGE_SIZE = 200
 _encode = msgspec.msgpack.Encoder().encode
@@ -46,7 +44,7 @@ class Overlay:
         """The maximum length of :meth:`writes`."""
         return len(self._changed) + self._is_cleared
 
-    async def get(self, kind: RecordKind[V], name: str) -> V | None:
+    async def get[V](self, kind: RecordKind[V], name: str) -> V | None:
         """Return the current value of a record."""
         if not self.has_read(name):
             self.reads += 1
@@ -56,7 +54,7 @@ class Overlay:
                 self._stored[name] = found.data
         return cast("V | None", self._values.get(name))
 
-    async def peek(self, kind: RecordKind[V], names: Sequence[str]) -> Sequence[V | None]:
+    async def peek[V](self, kind: RecordKind[V], names: Sequence[str]) -> Sequence[V | None]:
         """Return the current values of many records. Those that were not known are read together, and not kept."""
         found: dict[str, V] = {}
         if unknown := [name for name in names if not self.has_read(name)]:

@@ -4,7 +4,7 @@ import math
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import nullcontext
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.application.service import Service
 from twisted.internet.defer import CancelledError, Deferred, gatherResults, succeed
@@ -46,7 +46,6 @@ from callfs.storage.settings import JanitorSettings
 from callfs.telemetry.metrics import Metrics
 
 _log = Logger()
-T = TypeVar("T")
 
 _LINEAGE_INTERVAL_SECONDS = 6 * 3600.0
 _LINK_PURGE_BATCH_SIZE = 1000
@@ -374,7 +373,7 @@ class Janitor(Service):
 
         return run_locked
 
-    async def _cancel_on_stop(self, pending: Deferred[T]) -> T:
+    async def _cancel_on_stop[T](self, pending: Deferred[T]) -> T:
         """Wait for a slow operation without side effects, and cancel it if the node stops."""
         self._cancellable.add(pending)
         try:

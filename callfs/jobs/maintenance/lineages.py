@@ -2,7 +2,6 @@
 
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
-from typing import TypeVar
 
 from callfs import paths
 from callfs.errors import Conflict
@@ -14,15 +13,13 @@ from callfs.metadata.history.traces import TRACES
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import RecordKind, truncated
 
-V = TypeVar("V")
-
 
 async def delete_unused_lineages(
     metadata: IMetadataStore, now: Callable[[], int], stopping: Callable[[], bool]
 ) -> None:
     """Delete the unused arrivals and fates. All nodes may do so concurrently."""
 
-    async def sweep(kind: RecordKind[V], is_used: Callable[[V], Awaitable[bool]]) -> None:
+    async def sweep[V](kind: RecordKind[V], is_used: Callable[[V], Awaitable[bool]]) -> None:
         async for record in kind.read_all(metadata):
             if stopping():
                 return

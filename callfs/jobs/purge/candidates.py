@@ -16,7 +16,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Literal, NamedTuple, TypeVar
+from typing import Literal, NamedTuple
 
 from twisted.logger import Logger
 
@@ -59,7 +59,6 @@ _ENTRIES_PER_CALL = 1000
 _FINISHED = "\U0010ffff"
 
 _log = Logger()
-T = TypeVar("T")
 
 
 class _Entry(NamedTuple):
@@ -496,7 +495,7 @@ class Candidates:
             return 0
         return sum([self._weigh(each) async for each in with_deep_descendants(self._context.metadata, [inode])])
 
-    async def _timed(self, read: Callable[[], Awaitable[T]]) -> T:
+    async def _timed[T](self, read: Callable[[], Awaitable[T]]) -> T:
         began_seconds = self._context.clock.seconds()
         page = await read()
         self._busy_seconds += self._context.clock.seconds() - began_seconds

@@ -11,7 +11,6 @@ steps, each of which must show up as free space.
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
 
 import msgspec
 from twisted.logger import Logger
@@ -43,7 +42,6 @@ from callfs.storage.context import StorageContext
 INTERVAL_SECONDS = 10.0
 
 _log = Logger()
-T = TypeVar("T")
 
 
 class EarlyPurge(PeriodicService):
@@ -210,7 +208,7 @@ class EarlyPurge(PeriodicService):
                 await self._locked(work, is_background=True)
                 return
 
-    async def _locked(self, work: Callable[[], Awaitable[T]], is_background: bool = False) -> T:
+    async def _locked[T](self, work: Callable[[], Awaitable[T]], is_background: bool = False) -> T:
         try:
             return await self._pacer.run(work, is_background)
         finally:

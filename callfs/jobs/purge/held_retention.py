@@ -1,7 +1,7 @@
 """Keeps a pending reduction of firm retention from taking effect while the time is in doubt."""
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet.defer import Deferred
 
@@ -12,8 +12,6 @@ from callfs.metadata.history.policy import own_history
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.runtime.clock import NodeClock
 from callfs.runtime.deferreds import returns_deferred
-
-R = TypeVar("R")
 
 _RETRY_AFTER_SECONDS = 30.0
 
@@ -33,7 +31,7 @@ class RetentionGuard:
         apply, clock = store.apply, self._clock
 
         @returns_deferred
-        async def check_and_apply(command: Command[R]) -> R:
+        async def check_and_apply[R](command: Command[R]) -> R:
             for top in {paths.ROOT + each.split("/")[1] for each in command.locks() if each.startswith(paths.ROOT)}:
                 directory = await store.get(top)
                 if directory is not None and clock.earliest() < own_history(directory).held_until <= command.at:

@@ -1,13 +1,10 @@
 """Runs one early purge at a time, and makes background work give way to the writes that wait for space."""
 
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from twisted.internet.defer import DeferredLock
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
-
-T = TypeVar("T")
 
 _MAX_PAUSE_SECONDS = 0.1
 
@@ -30,7 +27,7 @@ class Pacer:
         self._lock = DeferredLock()
         self._queued_seconds = 0.0
 
-    async def run(self, work: Callable[[], Awaitable[T]], is_background: bool = False) -> T:
+    async def run[T](self, work: Callable[[], Awaitable[T]], is_background: bool = False) -> T:
         """Run work with the lock held."""
         queued_seconds = self._clock.seconds()
         await self._lock.acquire()
@@ -42,7 +39,7 @@ class Pacer:
             # Not directly, because a long queue of requests that never wait would overflow the stack.
             self._clock.callLater(0, self._lock.release)
 
-    async def step(self, step: Callable[[], Awaitable[T]]) -> T:
+    async def step[T](self, step: Callable[[], Awaitable[T]]) -> T:
         """Take a step. Background work then pauses for as long as the step took, unless a write is waiting."""
         self.check()
         began_seconds = self._clock.seconds()

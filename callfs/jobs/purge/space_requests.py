@@ -17,7 +17,7 @@ import enum
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from twisted.internet.defer import Deferred, fail
@@ -45,8 +45,6 @@ from callfs.runtime.ipc import Procedure
 from callfs.runtime.recovering import is_recovering
 from callfs.runtime.unadmitted import AdmissionRequired, may_reclaim
 from callfs.storage.context import QuotaSettings
-
-R = TypeVar("R")
 
 MAX_WAIT_FRACTION = 0.5
 """
@@ -180,7 +178,7 @@ class SpaceRequests:
             return if_late
         return False
 
-    def retrying(self, apply: Callable[[Command[R]], Deferred[R]]) -> Callable[[Command[R]], Deferred[R]]:
+    def retrying[R](self, apply: Callable[[Command[R]], Deferred[R]]) -> Callable[[Command[R]], Deferred[R]]:
         """Return a function that applies commands, and repeats those that a full store has refused."""
 
         def failed(failure: Failure, command: Command[R], reclaims: bool) -> Deferred[R]:
@@ -206,7 +204,7 @@ class SpaceRequests:
 
         return guarded
 
-    def _use_reserve(self, failure: Failure, apply: Callable[[], Awaitable[R]]) -> Deferred[R]:
+    def _use_reserve[R](self, failure: Failure, apply: Callable[[], Awaitable[R]]) -> Deferred[R]:
         if not isinstance(failure.value, InsufficientStorage):
             return fail(failure)
         return self._retry(failure.value, 0, apply, Resource.RESERVE)
@@ -225,7 +223,7 @@ class SpaceRequests:
         self._headroom_until_seconds = self._clock.seconds() + _HEADROOM_SECONDS
 
     @returns_deferred
-    async def _retry(
+    async def _retry[R](
         self,
         error: InsufficientStorage,
         size: int,

@@ -1,7 +1,7 @@
 """The lock commands in the replicated log, and their results. One log entry holds a batch of commands."""
 
 from collections.abc import Sequence
-from typing import Annotated, TypeAlias
+from typing import Annotated
 
 import msgspec
 
@@ -49,7 +49,7 @@ class EndSession(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="e
     heard: int | None
 
 
-LockCommand: TypeAlias = LockRequest | Release | Renew | EndSession
+LockCommand = LockRequest | Release | Renew | EndSession
 
 
 class QueuePosition(msgspec.Struct, frozen=True, array_like=True):

@@ -6,7 +6,6 @@ decision: they are never rejected, and each store implements them with a few set
 """
 
 from collections.abc import Callable, Mapping
-from types import MappingProxyType
 from typing import Any
 
 from callfs.grants import settings_of
@@ -116,7 +115,7 @@ def _indexing(decide: Callable[[Any, Facts], Decision]) -> Callable[[Any, Facts]
     return decide_and_index
 
 
-_UNINDEXED: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = MappingProxyType(
+_UNINDEXED = frozendict[type[Command[Any]], Callable[[Any, Facts], Decision]](
     {
         CreateFile: create_file,
         PutFile: put_file,
@@ -167,11 +166,11 @@ _UNINDEXED: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = Mapp
     }
 )
 
-DECISIONS: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = MappingProxyType(
+DECISIONS: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = frozendict(
     {kind: _indexing(decide) for kind, decide in _UNINDEXED.items()}
 )
 
-LEGACY_DECISIONS: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = MappingProxyType(
+LEGACY_DECISIONS = frozendict[type[Command[Any]], Callable[[Any, Facts], Decision]](
     {
         **DECISIONS,
         LockPath: legacy.lock_path,

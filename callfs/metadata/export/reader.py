@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Callable, Mapping
-from types import MappingProxyType
 from typing import Any
 
 import msgspec
@@ -272,7 +271,7 @@ class _FormatProbe(msgspec.Struct, frozen=True):
 
 
 _UTF8_BOM = b"\xef\xbb\xbf"
-_UNSUPPORTED_FORMATS: Mapping[bytes, str] = MappingProxyType(
+_UNSUPPORTED_FORMATS: Mapping[bytes, str] = frozendict(
     {
         b"\xff\xfe": "it is UTF-16, as PowerShell writes files; convert it with iconv -f UTF-16 -t UTF-8",
         b"\xfe\xff": "it is UTF-16; convert it with iconv -f UTF-16 -t UTF-8",
@@ -472,7 +471,7 @@ def _table_problem(record: TableRecord) -> str | None:
     return key_problem(record.key) or (None if is_exported else "this kind of record is never exported")
 
 
-_PROBLEMS: Mapping[type[Any], Callable[[Any], str | None]] = MappingProxyType(
+_PROBLEMS: Mapping[type[Any], Callable[[Any], str | None]] = frozendict(
     {
         InodeRecord: lambda record: _inode_problem(record) or _history_problem(record),
         LinkRecord: _link_problem,

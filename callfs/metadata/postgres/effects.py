@@ -6,7 +6,6 @@ A statement that guards against write conflicts specifies how many rows it must 
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import groupby
-from types import MappingProxyType
 from typing import Any, NamedTuple, cast
 
 from callfs import paths
@@ -319,7 +318,7 @@ def _add_condemned(effect: AddCondemned) -> Iterator[Statement]:
     yield Statement(adapt_sql(sql.ADD_CONDEMNED), (effect.blob_id, effect.condemned_at))
 
 
-_EFFECTS: Mapping[type, Callable[[Any], Iterator[Statement]]] = MappingProxyType(
+_EFFECTS: Mapping[type, Callable[[Any], Iterator[Statement]]] = frozendict(
     {
         AddInode: _add_inode,
         ChangeInode: _change_inode,

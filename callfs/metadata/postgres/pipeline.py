@@ -9,15 +9,13 @@ exceeds its buffer, but writes the pieces in immediate succession.
 
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from psycopg import Cursor, Pipeline
 from psycopg.abc import PQGen
 from psycopg.generators import send
 
 from callfs.metadata.postgres.connection import Connection
-
-T = TypeVar("T")
 
 
 class _BufferedPipeline(Pipeline):
@@ -63,7 +61,7 @@ class _PipelinedReads:
         return cursor
 
 
-def with_pipelined_reads(connection: Connection, compute: Callable[[Connection], T]) -> T:
+def with_pipelined_reads[T](connection: Connection, compute: Callable[[Connection], T]) -> T:
     """
     Repeat a computation until all of its queries have results. Each repetition costs one round trip.
 

@@ -13,7 +13,7 @@ import threading
 from collections.abc import Callable
 from contextlib import nullcontext
 from functools import partial
-from typing import Any, Concatenate, TypeVar
+from typing import Any, Concatenate
 
 import psycopg
 from psycopg.abc import Buffer
@@ -29,8 +29,6 @@ from callfs.metadata.postgres.errors import Cancelled, NotPrimary, TimedOut, is_
 from callfs.metadata.postgres.hosts import STARTED_AT, Hosts
 from callfs.runtime.deferreds import shielded
 from callfs.runtime.threads import ResilientThreadPool, ThreadRunner
-
-T = TypeVar("T")
 
 _LINGER_SECONDS = 0.05
 """How long a thread waits for more work before returning to the thread pool. Shutdown waits for this too."""
@@ -216,7 +214,7 @@ class ConnectionPool:
         """Start the pool. Connections are opened on demand."""
         self._threads.start()
 
-    def run(self, attempt: Attempt, work: Callable[Concatenate[Connection, ...], T], *args: Any) -> Deferred[T]:
+    def run[T](self, attempt: Attempt, work: Callable[Concatenate[Connection, ...], T], *args: Any) -> Deferred[T]:
         """
         Run ``work`` on a free connection, in submission order.
 
@@ -239,7 +237,7 @@ class ConnectionPool:
         """Mark all idle connections for replacement, because another connection has just stopped responding."""
         self._stale_before = self._clock.seconds()
 
-    def _on_finished(self, result: T, done: Deferred[Any]) -> T:
+    def _on_finished[T](self, result: T, done: Deferred[Any]) -> T:
         self._in_flight.discard(done)
         return result
 
@@ -252,7 +250,7 @@ class ConnectionPool:
 
     # The methods below run on pool threads.
 
-    def _run(self, attempt: Attempt, work: Callable[Concatenate[Connection, ...], T], *args: Any) -> T:
+    def _run[T](self, attempt: Attempt, work: Callable[Concatenate[Connection, ...], T], *args: Any) -> T:
         if attempt.abandoned:
             raise Cancelled
         # Behind a backlog, every attempt would start just before its deadline and cost its connection.

@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import Callable, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet.defer import CancelledError
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
@@ -26,8 +26,6 @@ from callfs.metadata.postgres.pooler_check import NO_SESSIONS, TOO_FEW_CONNECTIO
 from callfs.runtime.deferreds import with_timeout
 from callfs.telemetry.metrics import Metrics
 from callfs.telemetry.outage import OutageLog
-
-T = TypeVar("T")
 
 _RETRY_DELAYS = (0.0, 0.01, 0.02, 0.05, 0.1)
 _MAX_RETRY_DELAY = 0.2
@@ -84,7 +82,7 @@ class AttemptRunner:
         """Return the seconds until ``deadline``, or 0 if it has passed."""
         return max(0.0, deadline - self.clock.seconds())
 
-    async def read(self, query: Callable[..., T], *args: Any, limited: bool = True) -> T:
+    async def read[T](self, query: Callable[..., T], *args: Any, limited: bool = True) -> T:
         """
         Run a query, retrying if the connection is lost.
 
@@ -115,7 +113,7 @@ class AttemptRunner:
                 self._reads_in_flight.discard(attempt)
         raise AssertionError
 
-    async def run_once(self, attempt: Attempt, deadline: float | None, work: Callable[..., T], *args: Any) -> T:
+    async def run_once[T](self, attempt: Attempt, deadline: float | None, work: Callable[..., T], *args: Any) -> T:
         """
         Run a single attempt.
 

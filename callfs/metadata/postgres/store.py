@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 import psycopg
 from twisted.internet.defer import Deferred, DeferredLock, fail
@@ -36,8 +36,6 @@ from callfs.runtime.deferreds import returns_deferred, shielded
 from callfs.runtime.failpoints import Failpoint, no_failpoint
 from callfs.runtime.periodic_job import PeriodicJob
 from callfs.telemetry.metrics import Metrics
-
-R = TypeVar("R")
 
 _PRUNE_INTERVAL_SECONDS = 300.0
 _PRUNE_BATCH_SIZE = 10_000
@@ -219,7 +217,7 @@ class PostgresStore(ServerStore):
         """
         return self._threaded(queries.probe)
 
-    def _apply(self, command: Command[R]) -> Deferred[R]:
+    def _apply[R](self, command: Command[R]) -> Deferred[R]:
         """
         Apply a command. The change is durable when the Deferred fires.
 
@@ -267,7 +265,7 @@ class PostgresStore(ServerStore):
         return self._count(queries.short_replication_backlog, queries.replication_backlog)
 
     @returns_deferred
-    async def _count(self, bounded: Callable[..., R | None], unbounded: Callable[..., R], *args: Any) -> R:
+    async def _count[R](self, bounded: Callable[..., R | None], unbounded: Callable[..., R], *args: Any) -> R:
         """Count few rows in the pool, and many on a temporary connection without a timeout."""
         if (result := await self._threaded(bounded, *args)) is not None:
             return result
@@ -301,7 +299,7 @@ class PostgresStore(ServerStore):
     def _get_visible(self, path: str, principal: Principal) -> Deferred[Inode | None]:
         return self._threaded(queries.get, path, principal)
 
-    def _threaded(self, query: Callable[..., R], *args: Any, limited: bool = True) -> Deferred[R]:
+    def _threaded[R](self, query: Callable[..., R], *args: Any, limited: bool = True) -> Deferred[R]:
         if self._attempts is None:
             return _not_open()
         return Deferred.fromCoroutine(self._attempts.read(query, *args, limited=limited))

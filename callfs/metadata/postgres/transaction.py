@@ -15,7 +15,6 @@ On a write conflict, a guard or a constraint fails and the command is decided ag
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from types import MappingProxyType
 from typing import Any
 
 import msgspec
@@ -252,7 +251,7 @@ def _postpone(connection: Connection, command: PostponeReplication) -> Purged:
     return Purged(connection.execute(POSTPONE, (command.due_at, command.by, command.blob_id)).rowcount)
 
 
-_MAINTENANCE_HANDLERS: Mapping[type[Command[Any]], Callable[[Connection, Any], Any]] = MappingProxyType(
+_MAINTENANCE_HANDLERS: Mapping[type[Command[Any]], Callable[[Connection, Any], Any]] = frozendict(
     {
         PurgeLinks: _purge_links,
         DropGarbage: _drop_garbage,

@@ -32,7 +32,6 @@ and the S3 API. Locks and copy markers become records, and goals replace the rep
 
 import typing
 from collections.abc import Iterator, Mapping
-from types import MappingProxyType
 from typing import Any
 
 import msgspec
@@ -75,13 +74,13 @@ def _class_hierarchy(base: type[CallFSError]) -> Iterator[type[CallFSError]]:
 COMMAND_TYPES = tuple(sorted((*DECISIONS, *MAINTENANCE_COMMANDS), key=lambda kind: kind.__name__))
 _COMMAND_DECODER: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(typing.Union[COMMAND_TYPES])  # noqa: UP007 - built at run time
 _OUTCOME_DECODER = msgspec.msgpack.Decoder(_RawOutcome)
-_RESULT_DECODERS: Mapping[type[Command[Any]], msgspec.msgpack.Decoder[Any]] = MappingProxyType(
+_RESULT_DECODERS: Mapping[type[Command[Any]], msgspec.msgpack.Decoder[Any]] = frozendict(
     {
         kind: msgspec.msgpack.Decoder(typing.get_args(typing.cast("Any", kind).__orig_bases__[0])[0])
         for kind in COMMAND_TYPES
     }
 )
-_ERRORS: Mapping[str, type[CallFSError]] = MappingProxyType(
+_ERRORS: Mapping[str, type[CallFSError]] = frozendict(
     {
         kind.code: kind
         for kind in _class_hierarchy(CallFSError)

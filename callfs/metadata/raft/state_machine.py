@@ -10,7 +10,7 @@ import errno
 import sqlite3
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorFromThreads, IReactorTime
@@ -50,8 +50,6 @@ from callfs.runtime.sqlite_space import (
 )
 from callfs.runtime.threads import WorkerThread
 from callfs.telemetry.metrics import Metrics
-
-T = TypeVar("T")
 
 _NO_SPACE_ERRNOS = (errno.ENOSPC, errno.EDQUOT, errno.EROFS)
 
@@ -305,11 +303,11 @@ class MetadataState:
             raise Halted(self._halt_reason)
         return self._writer
 
-    def _threaded(self, work: Callable[..., T], *args: Any) -> Deferred[T]:
+    def _threaded[T](self, work: Callable[..., T], *args: Any) -> Deferred[T]:
         """Run a function on the state's thread, and translate its errors to those of :class:`IStateMachine`."""
         return self._thread.run(self._run_checked, work, *args).addErrback(self._translate_failure)
 
-    def _run_checked(self, work: Callable[..., T], *args: Any) -> T:
+    def _run_checked[T](self, work: Callable[..., T], *args: Any) -> T:
         """
         Run ``work`` on the state's thread, and diagnose failures caused by a full or read-only disk.
 

@@ -4,7 +4,7 @@ import sqlite3
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from twisted.internet.defer import Deferred, fail
 from twisted.python.failure import Failure
@@ -47,8 +47,6 @@ from callfs.metadata.sqlite.transaction import Transaction
 from callfs.metadata.vacancies import REFILL_TIME
 from callfs.model import Inode, Principal
 from callfs.runtime.deferreds import returns_deferred
-
-R = TypeVar("R")
 
 
 class Replicator(Protocol):
@@ -144,7 +142,7 @@ class ReplicatedStore(StoreReads):
         """
         await self._synced_readers()
 
-    def apply(self, command: Command[R]) -> Deferred[R]:
+    def apply[R](self, command: Command[R]) -> Deferred[R]:
         """
         Apply a command. It is durable on a quorum when the Deferred fires. A canceled command may still be applied.
         """
@@ -161,7 +159,7 @@ class ReplicatedStore(StoreReads):
             return Deferred.fromCoroutine(apply_after_upgrade(self, command, self._apply))
         return self._apply(command)
 
-    def _apply(self, command: Command[R]) -> Deferred[R]:
+    def _apply[R](self, command: Command[R]) -> Deferred[R]:
         if isinstance(command, TakeApart):
             # Every node submits this periodically, usually with nothing to purge. Avoid replicating those no-ops.
             return self._inline(_has_removed_trees).addCallback(
@@ -169,7 +167,7 @@ class ReplicatedStore(StoreReads):
             )
         return self._propose(command)
 
-    def _propose(self, command: Command[R]) -> Deferred[R]:
+    def _propose[R](self, command: Command[R]) -> Deferred[R]:
         proposed = self._replicator.propose(
             METADATA + encode_command(command),
             int(command.required_feature()),
@@ -182,7 +180,7 @@ class ReplicatedStore(StoreReads):
 
         return proposed.addCallback(decode).addErrback(self._prefer_permission_error, command)
 
-    def _prefer_permission_error(self, failure: Failure, command: Command[R]) -> Deferred[R]:
+    def _prefer_permission_error[R](self, failure: Failure, command: Command[R]) -> Deferred[R]:
         """Check the permissions of a command that a full disk has kept from being decided."""
         failure.trap(InsufficientStorage)
 
@@ -205,7 +203,7 @@ class ReplicatedStore(StoreReads):
         """Return the inode at a canonical path if it is visible, with its inline content if it has any."""
         return self._read_with_current_rules(super().get_with_content, path, seen_by)
 
-    def _read_with_current_rules(
+    def _read_with_current_rules[R](
         self, read: Callable[[str, Principal | None], Deferred[R]], path: str, seen_by: Principal | None
     ) -> Deferred[R]:
         """Repeat a read if mode enforcement began during it, because another node may have restricted the path."""
@@ -266,12 +264,12 @@ class ReplicatedStore(StoreReads):
         if not self._open:
             raise _not_open()
 
-    def _inline(self, query: Callable[..., R], *args: Any) -> Deferred[R]:
+    def _inline[R](self, query: Callable[..., R], *args: Any) -> Deferred[R]:
         if not self._open:
             return fail(_not_open())
         return self._replicator.read_barrier().addCallback(self._run_inline, query, args)
 
-    def _run_inline(self, _index: int, query: Callable[..., R], args: tuple[Any, ...]) -> R | Deferred[R]:
+    def _run_inline[R](self, _index: int, query: Callable[..., R], args: tuple[Any, ...]) -> R | Deferred[R]:
         """Run a short query. This hot path avoids a coroutine, which would cost as much as the query."""
         readers = self._state.readers
         if readers is not None and not readers.may_wait_for_disk():
@@ -280,19 +278,19 @@ class ReplicatedStore(StoreReads):
                 return readers.run_sync(query, *args)
         return self._read_with_retry(lambda readers: readers.inline(query, *args))
 
-    def _threaded(self, query: Callable[..., R], *args: Any, limited: bool = True) -> Deferred[R]:
+    def _threaded[R](self, query: Callable[..., R], *args: Any, limited: bool = True) -> Deferred[R]:
         return self._read(lambda readers: readers.threaded(query, *args, limited=limited))
 
-    def _page(self, limit: int, query: Callable[..., Sequence[R]], *args: Any) -> Deferred[Sequence[R]]:
+    def _page[R](self, limit: int, query: Callable[..., Sequence[R]], *args: Any) -> Deferred[Sequence[R]]:
         return self._read(lambda readers: readers.page(limit, query, *args))
 
-    def _read(self, read: Callable[[Readers], Deferred[R]]) -> Deferred[R]:
+    def _read[R](self, read: Callable[[Readers], Deferred[R]]) -> Deferred[R]:
         if not self._open:
             return fail(_not_open())
         return self._replicator.read_barrier().addCallback(lambda _: self._read_with_retry(read))
 
     @returns_deferred
-    async def _read_with_retry(self, read: Callable[[Readers], Deferred[R]]) -> R:
+    async def _read_with_retry[R](self, read: Callable[[Readers], Deferred[R]]) -> R:
         """Query this node's copy, and retry if a snapshot replaces it in the meantime."""
         readers = self._state.readers or await self._state.wait_for_readers()
         while True:
@@ -326,11 +324,11 @@ class RecentStore(ReplicatedStore):
         """Share the state of the store, including what it learns when it is opened."""
         return getattr(self._store, name)
 
-    def apply(self, command: Command[R]) -> Deferred[R]:
+    def apply[R](self, command: Command[R]) -> Deferred[R]:
         """Apply a command to the store."""
         return self._store.apply(command)
 
-    def _inline(self, query: Callable[..., R], *args: Any) -> Deferred[R]:
+    def _inline[R](self, query: Callable[..., R], *args: Any) -> Deferred[R]:
         if not self._open:
             return fail(_not_open())
         return self._barrier().addCallback(self._run_inline, query, args)
@@ -344,7 +342,7 @@ class RecentStore(ReplicatedStore):
         return self._remembered(("groups", prefix), partial(super().record_groups, prefix))
 
     @returns_deferred
-    async def _remembered(self, key: tuple[Any, ...], read: Callable[[], Deferred[Sequence[R]]]) -> Sequence[R]:
+    async def _remembered[R](self, key: tuple[Any, ...], read: Callable[[], Deferred[Sequence[R]]]) -> Sequence[R]:
         """Repeat a query only if the state has changed."""
         self._check_open()
         if (index := await self._barrier()) != self._results_index:
@@ -353,7 +351,7 @@ class RecentStore(ReplicatedStore):
             results[key] = tuple(await read())
         return list(results[key])
 
-    def _read(self, read: Callable[[Readers], Deferred[R]]) -> Deferred[R]:
+    def _read[R](self, read: Callable[[Readers], Deferred[R]]) -> Deferred[R]:
         if not self._open:
             return fail(_not_open())
         return self._barrier().addCallback(lambda _: self._read_with_retry(read))

@@ -1,7 +1,6 @@
 """Encodes a decision's effects, and maintenance commands, as arguments for ``effects.lua``."""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from types import MappingProxyType
 from typing import Any
 
 from callfs.metadata.buckets.versions import DeleteObject
@@ -192,7 +191,7 @@ def _add_condemned(effect: AddCondemned) -> ScriptArgs:
     return "add_condemned", effect.blob_id, effect.condemned_at
 
 
-_ENCODERS: Mapping[type[Effect], Callable[[Any], ScriptArgs]] = MappingProxyType(
+_ENCODERS: Mapping[type[Effect], Callable[[Any], ScriptArgs]] = frozendict(
     {
         AddInode: _add_inode,
         ChangeInode: _change_inode,

@@ -6,7 +6,7 @@ keys and records. All reads and writes go through scripts, each of which sees an
 """
 
 from collections.abc import Callable, Coroutine, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.interfaces import IReactorTime
@@ -41,8 +41,6 @@ from callfs.redis.errors import RedisFault, Refused, translate_fault
 from callfs.redis.pool import RedisPool
 from callfs.runtime.deferreds import returns_deferred
 from callfs.telemetry.metrics import Metrics
-
-R = TypeVar("R")
 
 _LOCATION_SETTINGS = "metadata_store.redis_addr, redis_db and redis_key_prefix"
 _AUTH_ERROR_CODES = frozenset(["NOAUTH", "WRONGPASS", "NOPERM"])
@@ -161,7 +159,7 @@ class RedisStore(ServerStore):
             await pool.stop()
 
     @returns_deferred
-    async def _apply(self, command: Command[R]) -> R:
+    async def _apply[R](self, command: Command[R]) -> R:
         """
         Apply a command. The change is stored when the Deferred fires.
 
@@ -204,7 +202,7 @@ class RedisStore(ServerStore):
         return self._ask_server(eviction_policy)
 
     @returns_deferred
-    async def _ask_server(self, question: Callable[[RedisPool, float], Coroutine[Any, Any, R]]) -> R:
+    async def _ask_server[R](self, question: Callable[[RedisPool, float], Coroutine[Any, Any, R]]) -> R:
         if self._pool is None:
             raise MetadataUnavailable("the metadata store isn't open")
         try:
@@ -219,7 +217,9 @@ class RedisStore(ServerStore):
         return self._threaded(RedisQueries.export, consume)
 
     @returns_deferred
-    async def _threaded(self, query: Callable[..., Coroutine[Any, Any, R]], *args: Any, limited: bool = True) -> R:
+    async def _threaded[R](
+        self, query: Callable[..., Coroutine[Any, Any, R]], *args: Any, limited: bool = True
+    ) -> R:
         """Run a query. The operation timeout applies to each script call."""
         if self._reader is None:
             raise MetadataUnavailable("the metadata store isn't open")

@@ -17,9 +17,6 @@ import resource
 import threading
 import time
 from collections.abc import Callable, Sequence
-from typing import TypeVar
-
-T = TypeVar("T")
 
 SPIN_UP_FACTOR = 6
 """How many times its timeout an operation may wait for the disk, which can take 20 seconds to spin up."""
@@ -82,7 +79,7 @@ class DiskWaits:
             self._spare_from = min(used, latest)
         return True
 
-    def run(
+    def run[T](
         self, now: float, query: Callable[..., T], connection: object, args: Sequence[object], count: int = 1
     ) -> T:
         """Run a query that makes ``count`` lookups on this thread, and note whether it has waited for the disk."""

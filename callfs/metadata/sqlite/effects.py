@@ -1,7 +1,6 @@
 """Applies the effects of a decision to the SQLite store."""
 
 from collections.abc import Callable, Mapping
-from types import MappingProxyType
 from typing import Any
 
 from callfs.metadata.decisions.effects import (
@@ -333,7 +332,7 @@ def _append(cache: TransactionCache, effect: Append) -> None:
     cache.append_change(effect.value)
 
 
-EFFECTS: Mapping[type[Effect], Callable[[TransactionCache, Any], None]] = MappingProxyType(
+EFFECTS: Mapping[type[Effect], Callable[[TransactionCache, Any], None]] = frozendict(
     {
         AddInode: _add_inode,
         ChangeInode: _change_inode,

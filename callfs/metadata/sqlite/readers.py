@@ -5,7 +5,7 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet.defer import Deferred, DeferredList, fail, succeed
 from twisted.internet.interfaces import IReactorFromThreads, IReactorTime
@@ -22,8 +22,7 @@ from callfs.runtime.deferreds import shielded, with_timeout
 from callfs.runtime.threads import ThreadRunner
 from callfs.telemetry.metrics import Metrics
 
-T = TypeVar("T")
-Query = Callable[..., T]
+type Query[T] = Callable[..., T]
 """A function that takes a connection followed by the query's arguments."""
 
 INLINE_ROWS = 64
@@ -87,7 +86,7 @@ class Readers:
         """Return whether the next short query belongs in a thread."""
         return self._lookups is not None and self._lookups.waits.are_likely(time.monotonic())
 
-    def run_sync(self, query: Query[T], *args: Any) -> T:
+    def run_sync[T](self, query: Query[T], *args: Any) -> T:
         """
         Run a query that takes microseconds, synchronously.
 
@@ -98,12 +97,12 @@ class Readers:
             raise _closed_error()
         return self._run_timed(self._inline, query, *args)
 
-    def _run_timed(self, connection: sqlite3.Connection, query: Query[T], *args: Any) -> T:
+    def _run_timed[T](self, connection: sqlite3.Connection, query: Query[T], *args: Any) -> T:
         if self._lookups is None:
             return query(connection, *args)
         return self._lookups.waits.run(time.monotonic(), query, connection, args)
 
-    def inline(self, query: Query[T], *args: Any) -> Deferred[T]:
+    def inline[T](self, query: Query[T], *args: Any) -> Deferred[T]:
         """Run a query that takes microseconds on the reactor thread, unless it may have to wait."""
         if self._closed:
             return fail(_closed_error())
@@ -122,7 +121,7 @@ class Readers:
                 return self.threaded(query, *args)
             return fail(self._handle_error(error))
 
-    def immediate(self, count: int, is_resident: Callable[[], bool], query: Query[T], *args: Any) -> T | None:
+    def immediate[T](self, count: int, is_resident: Callable[[], bool], query: Query[T], *args: Any) -> T | None:
         """
         Run a query that makes ``count`` short lookups, or return ``None`` if it might wait or fail.
 
@@ -136,7 +135,7 @@ class Readers:
         except sqlite3.Error, ValueError:  # the latter is a row that cannot be decoded
             return None  # the ordinary query will meet the error again, and report it
 
-    def page(self, limit: int, query: Query[Sequence[T]], *args: Any) -> Deferred[Sequence[T]]:
+    def page[T](self, limit: int, query: Query[Sequence[T]], *args: Any) -> Deferred[Sequence[T]]:
         """
         Run a paged query whose last argument is ``limit``.
 
@@ -152,7 +151,7 @@ class Readers:
 
         return first.addCallback(complete)
 
-    def threaded(self, query: Query[T], *args: Any, limited: bool = True) -> Deferred[T]:
+    def threaded[T](self, query: Query[T], *args: Any, limited: bool = True) -> Deferred[T]:
         """
         Run a query in the pool.
 
@@ -162,13 +161,13 @@ class Readers:
             return fail(_closed_error())
         return self._track(deferToThreadPool(self._reactor, self._pool, self._run, query, *args), limited)
 
-    def _track(self, work: Deferred[T], limited: bool) -> Deferred[T]:
+    def _track[T](self, work: Deferred[T], limited: bool) -> Deferred[T]:
         self._in_flight.append(work)
         work.addBoth(self._on_finished, work)
         deferred = shielded(work)
         return with_timeout(deferred, self._timeout_seconds, self._clock, _timeout_error) if limited else deferred
 
-    def _on_finished(self, result: T | Failure, work: Deferred[Any]) -> T | Failure:
+    def _on_finished[T](self, result: T | Failure, work: Deferred[Any]) -> T | Failure:
         self._in_flight.remove(work)
         if isinstance(result, Failure) and isinstance(result.value, sqlite3.Error):
             return Failure(self._handle_error(result.value))
@@ -182,7 +181,7 @@ class Readers:
             self._on_corruption()
         return to_client_error(error)
 
-    def _run(self, query: Query[T], *args: Any) -> T:
+    def _run[T](self, query: Query[T], *args: Any) -> T:
         """Run a query on a pooled connection. Called on a pool thread."""
         connection = self._acquire_connection()
         try:

@@ -1,7 +1,7 @@
 """The SQLite store in a worker, which reads the database directly and forwards commands to the main process."""
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet.defer import Deferred
 
@@ -9,8 +9,6 @@ from callfs.metadata.commands import Command
 from callfs.metadata.interfaces import StoreUnusable
 from callfs.metadata.sqlite.store import SqliteStore
 from callfs.runtime.deferreds import returns_deferred
-
-R = TypeVar("R")
 
 
 class SharedSqliteStore(SqliteStore):
@@ -50,7 +48,7 @@ class SharedSqliteStore(SqliteStore):
         """See :class:`SqliteStore`."""
         self._on_corruption()
 
-    def apply(self, command: Command[R]) -> Deferred[R]:
+    def apply[R](self, command: Command[R]) -> Deferred[R]:
         """
         Apply a command. It is durable when the Deferred fires. A command that has been sent cannot be withdrawn.
         """

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.interfaces import IReactorFromThreads, IReactorTime
@@ -35,9 +35,6 @@ from callfs.model import Inode, Principal
 from callfs.runtime.deferreds import gather_all, returns_deferred
 from callfs.runtime.failpoints import Failpoint, no_failpoint
 from callfs.telemetry.metrics import Metrics
-
-R = TypeVar("R")
-
 
 _WRITER_BUSY_SECONDS = 0.1
 """How long each attempt to begin a transaction waits for another process before it is retried."""
@@ -258,7 +255,7 @@ class SqliteStore(StoreReads):
         """Return the reusable space in the database."""
         return self._inline(free_page_bytes)
 
-    def apply(self, command: Command[R]) -> Deferred[R]:
+    def apply[R](self, command: Command[R]) -> Deferred[R]:
         """
         Apply a command. It is durable when the Deferred fires.
 
@@ -305,7 +302,7 @@ class SqliteStore(StoreReads):
         """See :class:`callfs.metadata.interfaces.ImmediateReads`."""
         return self._immediate(1, queries.records, start, end, False, limit)
 
-    def _immediate(self, count: int, query: Callable[..., R], *args: Any) -> R | None:
+    def _immediate[R](self, count: int, query: Callable[..., R], *args: Any) -> R | None:
         return None if self._readers is None else self._readers.immediate(count, self._is_resident, query, *args)
 
     def _is_resident(self) -> bool:
@@ -332,13 +329,13 @@ class SqliteStore(StoreReads):
     def _get_visible(self, path: str, principal: Principal) -> Deferred[Inode | None]:
         return self._inline(queries.get_visible, path, principal)
 
-    def _inline(self, query: Callable[..., R], *args: Any) -> Deferred[R]:
+    def _inline[R](self, query: Callable[..., R], *args: Any) -> Deferred[R]:
         return _not_open() if self._readers is None else self._readers.inline(query, *args)
 
-    def _threaded(self, query: Callable[..., R], *args: Any, limited: bool = True) -> Deferred[R]:
+    def _threaded[R](self, query: Callable[..., R], *args: Any, limited: bool = True) -> Deferred[R]:
         return _not_open() if self._readers is None else self._readers.threaded(query, *args, limited=limited)
 
-    def _page(self, limit: int, query: Callable[..., Sequence[R]], *args: Any) -> Deferred[Sequence[R]]:
+    def _page[R](self, limit: int, query: Callable[..., Sequence[R]], *args: Any) -> Deferred[Sequence[R]]:
         return _not_open() if self._readers is None else self._readers.page(limit, query, *args)
 
 

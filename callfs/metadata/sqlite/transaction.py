@@ -3,9 +3,8 @@
 import json
 import sqlite3
 from bisect import bisect_right
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import accumulate, takewhile
-from types import MappingProxyType
 from typing import Any
 
 from callfs import paths
@@ -229,7 +228,7 @@ def _clear_import(cache: TransactionCache, command: ClearImport) -> Purged:
     return Purged(count)
 
 
-_MAINTENANCE_HANDLERS: Mapping[type[Command[Any]], Callable[[TransactionCache, Any], Any]] = MappingProxyType(
+_MAINTENANCE_HANDLERS = frozendict[type[Command[Any]], Callable[[TransactionCache, Any], Any]](
     {
         PurgeLinks: _purge_links,
         DropGarbage: _drop_garbage,
@@ -239,5 +238,5 @@ _MAINTENANCE_HANDLERS: Mapping[type[Command[Any]], Callable[[TransactionCache, A
         ClearImport: _clear_import,
     }
 )
-_LEGACY_HANDLERS = MappingProxyType({**_MAINTENANCE_HANDLERS, TakeApart: _purge_removed_trees})
+_LEGACY_HANDLERS = _MAINTENANCE_HANDLERS | {TakeApart: _purge_removed_trees}
 """Before rules version 3, a purge had no decision. Raft nodes still replay such entries."""

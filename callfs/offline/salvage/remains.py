@@ -132,7 +132,7 @@ class Remains:
         types, key = _TABLES[name]
         if name == "links" and len(row) == len(types) - 1:
             row = (*row, None)  # it predates the last column
-        if len(row) != len(types) or not all(map(isinstance, row, types)):
+        if len(row) != len(types) or not all(map(isinstance, row, types, strict=True)):
             return False
         if name != "records" or is_exported(row[0], row[0]):
             self._put(name, row[key[0]], row[key[1]] if key[1:] else 0, row)

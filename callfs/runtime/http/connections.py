@@ -2,7 +2,7 @@
 
 import os
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote
 
 from twisted.internet.abstract import isIPAddress, isIPv6Address
@@ -24,8 +24,6 @@ from zope.interface import implementer
 from callfs.runtime.tcp import discard_unsent, freeze_receive_buffer, underlying_transport
 from callfs.runtime.tls_endpoints import TLSEndpoint
 from callfs.runtime.tls_hostnames import HostnameVerifier
-
-T = TypeVar("T")
 
 _READ_BYTES = 256 * 1024
 _MAX_HEADER_BYTES = 256 * 1024
@@ -196,7 +194,7 @@ class Connections:
         connected: Deferred[Any] = endpoint.connect(_WrappingFactory(factory, self))
         self._attempts.add(connected)
 
-        def on_done(result: T) -> T:
+        def on_done[T](result: T) -> T:
             self._attempts.discard(connected)
             return result
 

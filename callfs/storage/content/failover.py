@@ -7,7 +7,6 @@ used last. If that fails or is slow, it also starts on the next copy, and the fi
 
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
-from typing import TypeVar
 
 import msgspec
 from twisted.internet.defer import Deferred, DeferredLock, succeed
@@ -39,8 +38,6 @@ from callfs.storage.reopening import Reopening
 
 _log = Logger()
 
-T = TypeVar("T")
-
 
 class NoCopy(Exception):
     """
@@ -62,7 +59,7 @@ class NoCopy(Exception):
         self.is_lost = sum(isinstance(error, BlobDamaged | BlobMissing) for error in errors) == len(blob.copies())
 
 
-async def first_success(
+async def first_success[T](
     context: StorageContext, blob: BlobRef, copies: Sequence[BlobRef], start: Callable[[BlobRef], Deferred[T]]
 ) -> tuple[BlobRef, T]:
     """

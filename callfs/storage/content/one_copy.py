@@ -3,7 +3,6 @@
 import hashlib
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TypeVar
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
@@ -34,8 +33,6 @@ from callfs.storage.marks import log_corrupt, report_damaged, report_read_failur
 from callfs.storage.shards.content import open_coded
 
 _log = Logger()
-
-T = TypeVar("T")
 
 
 def open_copy(
@@ -151,7 +148,7 @@ async def _open_stored(
     return whole
 
 
-async def _reporting(on_damaged: Callable[[], None], work: Awaitable[T]) -> T:
+async def _reporting[T](on_damaged: Callable[[], None], work: Awaitable[T]) -> T:
     """Wait for a backend, and report the damage that decryption finds."""
     try:
         return await work

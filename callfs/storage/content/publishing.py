@@ -1,7 +1,6 @@
 """The outcome of a command that publishes blobs, which decides whether they may be deleted."""
 
 from collections.abc import Awaitable, Sequence
-from typing import TypeVar
 
 from twisted.logger import Logger
 
@@ -10,7 +9,6 @@ from callfs.model import BlobRef
 from callfs.storage.context import StorageContext
 
 _log = Logger()
-R = TypeVar("R")
 
 
 class CommandOutcomeUnknown(Exception):
@@ -25,7 +23,7 @@ class CommandOutcomeUnknown(Exception):
         self.error = error
 
 
-async def apply_publishing(
+async def apply_publishing[R](
     context: StorageContext, path: str, blobs: Sequence[BlobRef], applying: Awaitable[R]
 ) -> R:
     """

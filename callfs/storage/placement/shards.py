@@ -2,12 +2,9 @@
 
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Sequence
-from typing import TypeVar
-
-T = TypeVar("T", bound=Hashable)
 
 
-def spread(
+def spread[T: Hashable](
     count: int,
     candidates: Sequence[T],
     taken: Iterable[T] = (),

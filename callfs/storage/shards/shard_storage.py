@@ -1,7 +1,6 @@
 """Access to shards on this node and on its peers."""
 
 from collections.abc import Sequence
-from typing import TypeVar
 
 from twisted.internet.defer import Deferred
 
@@ -14,8 +13,6 @@ from callfs.runtime.deferreds import release_if_cancelled, returns_deferred, wit
 from callfs.storage.context import StorageContext
 from callfs.storage.discard import discard
 
-T = TypeVar("T")
-
 
 class BackendShardStorage:
     """The :class:`callfs.storage.erasure.interfaces.ShardStorage` that uses this node's backends and its peers."""
@@ -26,7 +23,7 @@ class BackendShardStorage:
     async def new_ids(self, placements: Sequence[BlobPlacement]) -> list[str]:
         encryption = await self._context.encryption()
         ids = new_shard_ids(self._context.now(), self._context.token_bytes, len(placements))
-        return list(map(with_key_number, ids, map(encryption.key_for, placements)))
+        return list(map(with_key_number, ids, map(encryption.key_for, placements), strict=True))
 
     def stage(self, shard_id: str, placement: BlobPlacement, declared_size: int | None) -> Deferred[IStagedBlob]:
         staging = release_if_cancelled(self._stage(shard_id, placement, declared_size), lambda late: late.abort())
@@ -51,7 +48,7 @@ class BackendShardStorage:
         seeking = ISeekingBackend(blobs, None) if offset else None
         return await (blobs.open(shard.id) if seeking is None else seeking.open_at(shard.id, shard.size, offset))
 
-    def _with_timeout(self, deferred: Deferred[T]) -> Deferred[T]:
+    def _with_timeout[T](self, deferred: Deferred[T]) -> Deferred[T]:
         context = self._context
         return with_timeout(
             deferred,

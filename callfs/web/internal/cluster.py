@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Awaitable
-from typing import Any, TypeVar
+from typing import Any
 
 from klein import Klein
 
@@ -16,8 +16,6 @@ from callfs.web.bodies import JsonBody, read_json
 from callfs.web.messages import Request, Response
 from callfs.web.responses import NO_STORE, json_response
 from callfs.web.routing import Access, route
-
-T = TypeVar("T")
 
 _NODE_ID = re.compile(r"[A-Za-z0-9._-]{1,64}")
 _MAX_ADDRESS_LENGTH = 512
@@ -163,7 +161,7 @@ def _peer(peer: PeerStatus, last_index: int, tick_seconds: float) -> dict[str, A
     }
 
 
-async def _await_change(change: Awaitable[T]) -> T:
+async def _await_change[T](change: Awaitable[T]) -> T:
     """
     Wait for a membership or leadership change and return its result.
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable
 from dataclasses import asdict
-from typing import Annotated, Any, Literal, Protocol, TypeVar
+from typing import Annotated, Any, Literal, Protocol
 
 import msgspec
 from klein import Klein
@@ -21,8 +21,6 @@ from callfs.web.responses import NO_STORE, json_response
 from callfs.web.routing import Access, route
 
 _BASE = "/v1/internal/encryption"
-
-T = TypeVar("T")
 
 
 class Node(Protocol):
@@ -140,7 +138,7 @@ class EncryptionResource:
         return self._respond(request, deleted=await rewrite.delete_kept(self._context))
 
 
-async def _explained(work: Awaitable[T]) -> T:
+async def _explained[T](work: Awaitable[T]) -> T:
     """Pass a message for the operator on to the command, which holds the internal secret."""
     try:
         return await work

@@ -3,7 +3,6 @@
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import TypeVar
 
 from callfs.auth.rate_limit import RateLimiter
 from callfs.config.schema import LimitsConfig
@@ -15,7 +14,6 @@ PASSWORD_FAILURES_PER_MINUTE = 5
 HASHES_PER_SECOND, HASH_BURST = 2, 20
 """The limit on password hashing, per user. Each hash takes about 50 ms of CPU time."""
 
-T = TypeVar("T")
 _DEFAULTS = LimitsConfig()
 _TOO_MANY = "too many requests from this address"
 
@@ -56,7 +54,7 @@ class LinkLimits:
         self._seconds = seconds
         self._metrics = metrics
 
-    async def admit_creation(
+    async def admit_creation[T](
         self, client_address: str, read: Callable[[], Awaitable[T]], is_exempt: Callable[[T], bool]
     ) -> T:
         """Read a request to create a link, and count it unless it is exempt."""
@@ -66,7 +64,7 @@ class LinkLimits:
             return await read()
         return await _count_unless_exempt(count, read, is_exempt)
 
-    async def admit_use(
+    async def admit_use[T](
         self,
         client_address: str,
         find: Callable[[], Awaitable[T]],
@@ -117,7 +115,7 @@ class LinkLimits:
             raise RateLimited(message, retry_after_seconds=wait_seconds)
 
 
-async def _count_unless_exempt(
+async def _count_unless_exempt[T](
     count: Callable[[], None], attempt: Callable[[], Awaitable[T]], is_exempt: Callable[[T], bool]
 ) -> T:
     try:

@@ -5,7 +5,7 @@ import hmac
 import math
 from base64 import b64encode, urlsafe_b64encode
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote, urlencode
 
 import msgspec
@@ -25,8 +25,6 @@ from callfs.runtime.quantities import size_text
 from callfs.runtime.tls_trust import SystemTrust
 from callfs.web.login import id_tokens
 from callfs.web.login.claims import USER_INFO_FAILED, is_complete, with_user_info
-
-T = TypeVar("T")
 
 TIMEOUT_SECONDS = 10.0
 MAX_RESPONSE_BYTES = 1024 * 1024
@@ -168,7 +166,7 @@ class Provider:
             self._discovery, self._discovered_at = found, self._reactor.seconds()
         return self._discovery
 
-    async def _fetch(
+    async def _fetch[T](
         self, url: str, kind: type[T], form: dict[str, str] | None = None, headers: dict[str, str] | None = None
     ) -> T:
         """GET a JSON document, or POST a form to get one. Redirects are not followed."""

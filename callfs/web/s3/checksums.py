@@ -4,7 +4,6 @@ import base64
 import hashlib
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from types import MappingProxyType
 from typing import NamedTuple, Protocol
 
 import anycrc
@@ -16,7 +15,7 @@ from callfs.web.s3.xml import Xml, element
 
 FULL_OBJECT, COMPOSITE = "FULL_OBJECT", "COMPOSITE"
 
-CRC_MODELS = MappingProxyType(
+CRC_MODELS = frozendict(
     {"CRC32": anycrc.Model("CRC32"), "CRC32C": anycrc.Model("CRC32C"), "CRC64NVME": anycrc.Model("CRC64-NVME")}
 )
 _PREFIX = "x-amz-checksum-"
@@ -46,7 +45,7 @@ class _Crc:
         return self._value.to_bytes(self._size)
 
 
-HASHERS: Mapping[str, Callable[[], Hasher]] = MappingProxyType(
+HASHERS: Mapping[str, Callable[[], Hasher]] = frozendict(
     {
         "CRC32": partial(_Crc, "CRC32", 4),
         "CRC32C": partial(_Crc, "CRC32C", 4),

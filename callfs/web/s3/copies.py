@@ -2,7 +2,6 @@
 
 from collections.abc import Awaitable
 from contextlib import aclosing, closing
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -30,8 +29,6 @@ from callfs.web.s3.objects import put_directory
 from callfs.web.s3.operations import OBJECT, Operations
 from callfs.web.s3.request import S3Request
 from callfs.web.s3.xml import element, timestamp, xml_response
-
-T = TypeVar("T")
 
 OPERATIONS = Operations()
 
@@ -65,7 +62,7 @@ async def _source_name(request: S3Request) -> ObjectName:
     return name
 
 
-async def _as_source(lookup: Awaitable[T]) -> T:
+async def _as_source[T](lookup: Awaitable[T]) -> T:
     """Wait for the lookup of a source. Its errors lose their headers, which would describe the destination."""
     try:
         return await lookup

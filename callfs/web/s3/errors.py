@@ -2,7 +2,6 @@
 
 import math
 from collections.abc import Mapping
-from types import MappingProxyType
 
 from callfs.errors import S3_CODE, CallFSError, RetryableError
 
@@ -23,10 +22,10 @@ _CODES_BY_STATUS = {
     503: "ServiceUnavailable SlowDown",
     507: "InsufficientStorage",
 }
-_STATUS = MappingProxyType({code: status for status, codes in _CODES_BY_STATUS.items() for code in codes.split()})
+_STATUS = frozendict({code: status for status, codes in _CODES_BY_STATUS.items() for code in codes.split()})
 """The status of each code. All other codes have 400."""
 
-_S3_CODES: Mapping[str, str] = MappingProxyType(
+_S3_CODES: Mapping[str, str] = frozendict(
     {
         "BAD_REQUEST": "InvalidRequest",
         "INVALID_PATH": "InvalidArgument",

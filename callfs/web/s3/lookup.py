@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from callfs.backends.interfaces import ContentReader
 from callfs.errors import FileNotFound, NotAFile, PermissionDenied
@@ -16,8 +16,6 @@ from callfs.publishing import LISTER, may_list
 from callfs.web.s3 import keys, versioning
 from callfs.web.s3.errors import S3Error
 from callfs.web.s3.request import S3Request
-
-T = TypeVar("T")
 
 
 class ObjectName(NamedTuple):
@@ -78,7 +76,7 @@ async def stat_object(request: S3Request, name: ObjectName | None = None) -> Ino
     raise await _missing(request, name, path)
 
 
-async def _own_or_public(
+async def _own_or_public[T](
     request: S3Request, path: str, own: Callable[[str], Awaitable[T]], public: Callable[[str], Awaitable[T]]
 ) -> T:
     """Read with the principal's own permissions, or else with those that everybody has."""

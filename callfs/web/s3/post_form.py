@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import AsyncIterator, Mapping
-from types import MappingProxyType
 from urllib.parse import quote, urlencode
 
 from msgspec.structs import replace
@@ -33,7 +32,7 @@ class _FilePayload:
 
     declared_length = sha256 = None
     has_sender_changed = False
-    trailers: Mapping[str, str] = MappingProxyType({})
+    trailers: Mapping[str, str] = frozendict()
 
     def __init__(self, form: FormReader, policy: PostPolicy) -> None:
         self._form = form

@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Mapping
-from types import MappingProxyType
 from urllib.parse import urlsplit
 
 from callfs import paths
@@ -16,7 +15,7 @@ URL_CHARS = "/-._~!$'()*+,;=:@"
 XML_TYPE = "application/xml; charset=utf-8"
 XML_DECLARATION = '<?xml version="1.0" encoding="utf-8"?>'
 INFINITY = "infinity"
-OPTIONS: Mapping[str, str] = MappingProxyType(
+OPTIONS: Mapping[str, str] = frozendict(
     {
         "Allow": "OPTIONS, GET, HEAD, PUT, DELETE, PROPFIND, PROPPATCH, MKCOL, COPY, MOVE, LOCK, UNLOCK",
         "DAV": "1, 2, 3",

@@ -10,7 +10,6 @@ import mimetypes
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cache, lru_cache
-from types import MappingProxyType
 from urllib.parse import quote
 from xml.sax.saxutils import escape, quoteattr  # nosec B406
 
@@ -27,7 +26,7 @@ from callfs.web.webdav.headers import PREFIX, URL_CHARS
 from callfs.web.webdav.request_xml import XML_NAMESPACE, Element, split_name
 
 DAV = "{DAV:}"
-_PREFIXES = MappingProxyType({"DAV:": "D", XML_NAMESPACE: "xml"})
+_PREFIXES = frozendict({"DAV:": "D", XML_NAMESPACE: "xml"})
 LAST_MODIFIED = f"{DAV}lastmodified"
 """The property that sets a file's mtime in seconds since 1970, used by ownCloud clients including rclone."""
 WINDOWS_LAST_MODIFIED = "{urn:schemas-microsoft-com:}Win32LastModifiedTime"
@@ -95,11 +94,11 @@ def _checksums(inode: Inode) -> str | None:
     return checksums and f"<checksum>{checksums}</checksum>"
 
 
-_VENDOR: Mapping[str, PropertyGetter] = MappingProxyType(
+_VENDOR: Mapping[str, PropertyGetter] = frozendict(
     {WINDOWS_LAST_MODIFIED: lambda inode: http_date(inode.mtime), CHECKSUMS: _checksums}
 )
 """Live properties outside the standard. They take precedence over stored values of the same name."""
-_LIVE: Mapping[str, PropertyGetter] = MappingProxyType(
+_LIVE: Mapping[str, PropertyGetter] = frozendict(
     {
         "resourcetype": _resource_type,
         "getcontentlength": lambda inode: str(inode.size),
@@ -138,7 +137,7 @@ class PropertySelection:
         *,
         everything: bool = False,
         names_only: bool = False,
-        extra: Mapping[str, PropertyGetter] = MappingProxyType({}),
+        extra: Mapping[str, PropertyGetter] = frozendict(),
         base_path: str = "",
         minimal: bool = False,
     ) -> None:

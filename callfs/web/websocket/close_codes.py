@@ -1,7 +1,6 @@
 """Mapping of errors to WebSocket close codes (RFC 6455, section 7.4.1)."""
 
 from collections.abc import Mapping
-from types import MappingProxyType
 
 from callfs.errors import CallFSError
 
@@ -15,7 +14,7 @@ INTERNAL_ERROR = 1011
 MAX_REASON_BYTES = 123
 """A control frame's payload is at most 125 bytes, of which the close code takes two (RFC 6455, section 5.5)."""
 
-_CODES: Mapping[str, int] = MappingProxyType(
+_CODES: Mapping[str, int] = frozendict(
     {
         "NOT_A_FILE": UNSUPPORTED_DATA,
         "AUTHENTICATION_FAILED": POLICY_VIOLATION,

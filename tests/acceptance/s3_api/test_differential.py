@@ -92,7 +92,9 @@ DIVERGING = [
 
 def explanation(step, *found):
     """Return the intended difference that matches a step's field and its two values, if there is one."""
-    return next((each for each in INTENDED if all(map(re.fullmatch, each[:4], (step.name, *found)))), None)
+    return next(
+        (each for each in INTENDED if all(map(re.fullmatch, each[:4], (step.name, *found), strict=True))), None
+    )
 
 
 def compare(seed, servers):

@@ -2,7 +2,6 @@
 
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import TypeVar
 
 from callfs.cli.two_way.planning.planner import MKDIRS, Limits, Plan, plan
 from callfs.cli.two_way.planning.values import (
@@ -14,8 +13,6 @@ from callfs.cli.two_way.planning.values import (
     Subtrees,
     Trees,
 )
-
-V = TypeVar("V")
 
 
 def preview(trees: Trees, limits: Limits, label: str) -> Plan:
@@ -48,7 +45,7 @@ def _moved_paths(paths: Subtrees, moves: Mapping[str, str]) -> Subtrees:
     return Subtrees(_moved(dict.fromkeys(paths), moves))
 
 
-def _moved(entries: Mapping[str, V], moves: Mapping[str, str]) -> dict[str, V]:
+def _moved[V](entries: Mapping[str, V], moves: Mapping[str, str]) -> dict[str, V]:
     sources = Subtrees(moves)
     return {
         moves[source] + path[len(source) :] if (source := sources.root_of(path)) else path: entry

@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import AsyncIterator, Mapping
-from types import MappingProxyType
 
 from callfs.runtime.quantities import size_text
 from callfs.web.s3.auth.chunked import MAX_TRAILER_BYTES, ChunkDecoder, SignatureChain
@@ -29,7 +28,7 @@ _STREAMING = {
 class PlainPayload:
     """A body without an encoding; see :class:`callfs.web.s3.request.Payload`."""
 
-    trailers: Mapping[str, str] = MappingProxyType({})
+    trailers: Mapping[str, str] = frozendict()
 
     def __init__(self, body: BodyStream, declared_length: int | None, sha256: bytes | None = None) -> None:
         self._body = body

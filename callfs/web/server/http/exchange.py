@@ -2,8 +2,7 @@
 
 from collections.abc import Awaitable, Mapping
 from functools import partial
-from types import MappingProxyType
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
@@ -48,11 +47,10 @@ from callfs.web.server.http.response_body import (
 CLIENT_CLOSED_REQUEST = 499
 """The status logged when the client disconnects before there is a response, following nginx."""
 
-T = TypeVar("T")
 
 REQUEST_ID_BYTES = 8
 _PROXY_HEADERS = frozenset(("x-forwarded-for", "x-real-ip", "forwarded", "via"))
-_NO_PARAMETERS: Mapping[str, str] = MappingProxyType({})
+_NO_PARAMETERS: Mapping[str, str] = frozendict()
 
 
 class ExchangeTransport(ResponseStream, Protocol):
@@ -334,7 +332,7 @@ class Exchange:
         self._trace_id = (self._origin or own).trace_id
         tracing.enter(self._origin or own)
 
-    async def _await_cancellable(self, work: Awaitable[T]) -> T:
+    async def _await_cancellable[T](self, work: Awaitable[T]) -> T:
         """Await ``work``, allowing a client disconnect to cancel it."""
         self._cancellable = True
         try:

@@ -18,7 +18,7 @@ import threading
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import (
@@ -94,9 +94,6 @@ def readable(reactor: IReactorFDSet, descriptor: int) -> Deferred[None]:
     return readiness.fired
 
 
-T = TypeVar("T")
-
-
 class DuplicatedFds:
     """
     Duplicated file descriptors that are closed once they are released and no job is using them.
@@ -121,7 +118,7 @@ class DuplicatedFds:
         """Take ownership of more descriptors without duplicating them. Call this before the first job."""
         self.descriptors += descriptors
 
-    def use(self, job: Callable[[], T], otherwise: T) -> T:
+    def use[T](self, job: Callable[[], T], otherwise: T) -> T:
         """Run a job, or return ``otherwise`` if already released. Call this from one pool thread at a time."""
         with self._lock:
             if self.is_released:

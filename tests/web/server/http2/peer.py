@@ -3,7 +3,7 @@
 import itertools
 from collections import Counter
 from collections.abc import Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from hpack import Decoder, Encoder
 from hyperframe.frame import DataFrame, Frame, HeadersFrame, SettingsFrame, WindowUpdateFrame
@@ -18,8 +18,6 @@ from callfs.web.server.http.front_end import FrontEnds
 from callfs.web.server.http2.connection import HTTP2Connection
 from tests.support.memory import transfer_memory
 from tests.support.site import Behaviour, Counted, Routes, authenticate
-
-F = TypeVar("F", bound=Frame)
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 FIELDS = (
@@ -118,7 +116,7 @@ class Peer:
             elif self._block or isinstance(frame, HeadersFrame):
                 self._block += frame.data
 
-    def received(self, kind: type[F]) -> list[F]:
+    def received[F: Frame](self, kind: type[F]) -> list[F]:
         """Return the received frames of one type."""
         return [frame for frame in self.frames if isinstance(frame, kind)]
 

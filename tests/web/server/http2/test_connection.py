@@ -5,7 +5,6 @@ import subprocess
 import time
 from collections import Counter
 from collections.abc import Callable
-from typing import TypeVar
 
 import pytest
 from h2.errors import ErrorCodes
@@ -24,7 +23,6 @@ from tests.support.multiplexed import FILE
 from tests.support.site import KEY, SWIFT, Behaviour, SiteCase, echo, hello
 from tests.support.waiting import eventually
 
-T = TypeVar("T")
 MIB = 1024 * 1024
 
 
@@ -45,7 +43,7 @@ class RequestTests(multiplexed.RequestTests):
         """Serve over HTTP/2."""
         await self.serve(behaviour, secure=True)
 
-    def converse(self, client: Callable[[HTTP2Wire], T]) -> Deferred[T]:
+    def converse[T](self, client: Callable[[HTTP2Wire], T]) -> Deferred[T]:
         """Talk over HTTP/2."""
         return self.talk_http_2(client)
 

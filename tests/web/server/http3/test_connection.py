@@ -2,7 +2,6 @@
 
 import contextlib
 from collections.abc import Callable
-from typing import TypeVar
 
 import pytest
 from aioquic.h3.connection import ErrorCode
@@ -17,7 +16,6 @@ from tests.support.http3 import HTTP3Wire
 from tests.support.multiplexed import FILE
 from tests.support.site import KEY, SWIFT, Behaviour, SiteCase, echo, hello, open_connections
 
-T = TypeVar("T")
 MIB = 1024 * 1024
 
 
@@ -38,7 +36,7 @@ class RequestTests(multiplexed.RequestTests):
         """Serve over HTTP/3."""
         await self.serve(behaviour, http_3=True)
 
-    def converse(self, client: Callable[[HTTP3Wire], T]) -> Deferred[T]:
+    def converse[T](self, client: Callable[[HTTP3Wire], T]) -> Deferred[T]:
         """Talk over HTTP/3."""
         return self.talk_http_3(client)
 

@@ -5,7 +5,7 @@ import socket
 from functools import partial
 from unittest import mock
 
-from aioquic.buffer import Buffer  # type: ignore[attr-defined]
+from aioquic.buffer import Buffer
 from aioquic.quic.packet import QuicHeader, QuicPacketType, pull_quic_header
 
 from callfs.web.server.http3 import endpoint
