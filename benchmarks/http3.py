@@ -24,7 +24,7 @@ import asyncio
 import sys
 
 from aioquic.asyncio import QuicConnectionProtocol, serve
-from aioquic.h3.connection import H3_ALPN, H3Connection
+from aioquic.h3.connection import H3Connection
 from aioquic.h3.events import HeadersReceived
 from aioquic.quic.configuration import QuicConfiguration
 from aioquic.quic.events import ProtocolNegotiated
@@ -48,7 +48,7 @@ class Bare(QuicConnectionProtocol):
 
 
 async def main():
-    configuration = QuicConfiguration(is_client=False, alpn_protocols=H3_ALPN)
+    configuration = QuicConfiguration(is_client=False, alpn_protocols=["h3"])
     configuration.load_cert_chain(certificate, key)
     await serve("127.0.0.1", int(port), configuration=configuration, create_protocol=Bare)
     print("ready", flush=True)

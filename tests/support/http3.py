@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from aioquic.h3.connection import H3_ALPN, ErrorCode, H3Connection
+from aioquic.h3.connection import ErrorCode, H3Connection
 from aioquic.h3.events import DataReceived, GoAwayReceived, H3Event, HeadersReceived, ResetReceived, StopReceived
 from aioquic.quic.configuration import QuicConfiguration
 from aioquic.quic.connection import QuicConnection
@@ -19,13 +19,6 @@ _OF_HTTP_1 = ("host", "connection", "transfer-encoding", "keep-alive", "upgrade"
 _PIECE_BYTES = 256 * 1024
 
 
-class ClientSide(H3Connection):
-    """Knows that the answer to HEAD has the length of a body that doesn't come, which aioquic by itself doesn't."""
-
-    def _check_content_length(self, stream: object) -> None:
-        pass
-
-
 class HTTP3Wire:
     """One HTTP/3 connection; :attr:`quic`, :attr:`http` and :attr:`replies` are for tests that need the frames."""
 
@@ -33,7 +26,7 @@ class HTTP3Wire:
         self.address = address
         self.timeout_seconds = timeout_seconds
         options.setdefault("server_name", address[0])
-        configuration = QuicConfiguration(alpn_protocols=H3_ALPN, cafile=trust.cafile, **options)
+        configuration = QuicConfiguration(alpn_protocols=["h3"], cafile=trust.cafile, **options)
         self.quic = QuicConnection(configuration=configuration)
         self.http: H3Connection
         self.replies: dict[int, Reply] = {}
@@ -101,7 +94,7 @@ class HTTP3Wire:
     def _take(self, event: QuicEvent) -> None:
         if isinstance(event, HandshakeCompleted):
             self.opened = True
-            self.http = ClientSide(self.quic)
+            self.http = H3Connection(self.quic)
         elif isinstance(event, ConnectionTerminated):
             self.ended = event
         elif self.opened:

@@ -18,7 +18,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Protocol
 
-from aioquic.h3.connection import H3_ALPN, ErrorCode
+from aioquic.h3.connection import ErrorCode
 from aioquic.h3.events import DataReceived, H3Event, HeadersReceived, ResetReceived, StopReceived
 from aioquic.h3.exceptions import H3Error
 from aioquic.quic.events import ConnectionIdIssued, ConnectionIdRetired, ProtocolNegotiated, QuicEvent
@@ -46,6 +46,7 @@ from callfs.web.server.streams.flood import MAX_LATE_RESETS, MAX_RESETS, FloodGu
 from callfs.web.server.streams.request import request_head
 from callfs.web.server.streams.stream import ResetReason, Stream, has_room
 
+ALPN = "h3"
 MAX_LARGE_WINDOW_STREAMS = 8
 GOAWAY_GRACE_SECONDS = 1.0
 """The delay between the first GOAWAY and the final one. Requests that arrive in between are still served."""
@@ -242,7 +243,7 @@ class HTTP3Connection:
             self._port.id_retired(event.connection_id)
         elif isinstance(event, ProtocolNegotiated):
             self.is_established = True
-            if event.alpn_protocol in H3_ALPN:
+            if event.alpn_protocol == ALPN:
                 self._http = ServerH3Connection(self._quic)
             else:
                 self._close(ErrorCode.H3_VERSION_FALLBACK)

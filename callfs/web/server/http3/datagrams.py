@@ -17,7 +17,6 @@ Address = tuple[str, int, ControlMessages]
 Datagram = tuple[bytes, Address]
 
 _UDP_SEGMENT = 103
-_IP_PKTINFO = 8
 _CONTROL_BYTES = 128
 _MAX_DATAGRAM_BYTES = 8192
 _MAX_BYTES_PER_ITERATION = 256 * 1024
@@ -32,7 +31,7 @@ def report_local_addresses(udp: socket.socket) -> None:
     if udp.family == socket.AF_INET6:
         udp.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
     else:
-        udp.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
+        udp.setsockopt(socket.IPPROTO_IP, socket.IP_PKTINFO, 1)
 
 
 def receive(udp: socket.socket) -> Iterator[Datagram]:
@@ -50,7 +49,7 @@ def receive(udp: socket.socket) -> Iterator[Datagram]:
 def _reply_control(received: Sequence[tuple[int, int, bytes]]) -> ControlMessages:
     """Return the control message for replies. It omits the interface, which the routing table should choose."""
     for level, kind, info in received:
-        if (level, kind) == (socket.IPPROTO_IP, _IP_PKTINFO):
+        if (level, kind) == (socket.IPPROTO_IP, socket.IP_PKTINFO):
             # struct in_pktinfo: interface, local address, destination in the header.
             return ((level, kind, bytes(4) + info[4:8] + bytes(4)),)
         if (level, kind) == (socket.IPPROTO_IPV6, socket.IPV6_PKTINFO):

@@ -20,7 +20,6 @@ from functools import partial
 from typing import Any, Protocol
 
 from aioquic.buffer import Buffer
-from aioquic.h3.connection import H3_ALPN
 from aioquic.quic.configuration import SMALLEST_MAX_DATAGRAM_SIZE, QuicConfiguration
 from aioquic.quic.connection import TRANSPORT_CLOSE_FRAME_CAPACITY
 from aioquic.quic.crypto import CryptoPair
@@ -41,7 +40,7 @@ from twisted.internet.protocol import DatagramProtocol
 from twisted.logger import Logger
 
 from callfs.web.server.http.context import Context
-from callfs.web.server.http3.connection import HTTP3Connection
+from callfs.web.server.http3.connection import ALPN, HTTP3Connection
 from callfs.web.server.http3.datagrams import Address, Datagram, DatagramSender, receive, report_local_addresses
 from callfs.web.server.http3.quic import CONNECTION_WINDOW_BYTES, INITIAL_WINDOW_BYTES, ServerQuicConnection
 from callfs.web.server.streams.stream import MAX_STREAMS
@@ -227,7 +226,7 @@ class Endpoint(DatagramProtocol):
         certificate = self._certificate()
         return QuicConfiguration(
             is_client=False,
-            alpn_protocols=H3_ALPN,
+            alpn_protocols=[ALPN],
             certificate=certificate.chain[0],
             certificate_chain=list(certificate.chain[1:]),
             private_key=certificate.key,

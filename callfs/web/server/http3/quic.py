@@ -124,7 +124,7 @@ class ServerQuicConnection(QuicConnection):
 
         Some clients do so as soon as they receive the last byte, and never acknowledge it.
         """
-        end = self._close_event
+        end = self._closing_event
         return self._state is QuicConnectionState.DRAINING and end is not None and end.error_code in _NO_ERRORS
 
     @property
