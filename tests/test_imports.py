@@ -41,7 +41,7 @@ def bound_names(statement):
             return [alias.asname or alias.name.partition(".")[0] for alias in statement.names]
         case ast.Assign(targets=targets):
             return [node.id for target in targets for node in ast.walk(target) if isinstance(node, ast.Name)]
-        case ast.AnnAssign(target=ast.Name(id=name), value=ast.expr()):
+        case ast.AnnAssign(target=ast.Name(id=name), value=ast.expr()) | ast.TypeAlias(name=ast.Name(id=name)):
             return [name]
     return []
 
@@ -52,8 +52,6 @@ def read(path):
     found = list(statements(ast.parse(path.read_bytes(), path)))
     imports = [each for each, _ in found if isinstance(each, ast.Import | ast.ImportFrom)]
     names = {name for each, is_global in found if is_global for name in bound_names(each)}
-    if "__getattr__" in names:  # the module imports lazily what it declares for the type checker
-        names.update(*map(bound_names, imports))
     return names, imports
 
 

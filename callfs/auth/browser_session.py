@@ -100,7 +100,7 @@ class BrowserSessions:
         content, _, signature = value.rpartition(".")
         name, _, expires_at = content.partition(".")
         try:
-            user = base64.b64decode(name + "=" * (-len(name) % 4), b"-_", validate=True).decode()
+            user = base64.b64decode(name, b"-_", padded=False, ignorechars=b"").decode()
         except binascii.Error, ValueError:
             return None
         principal, keys = self._signing_keys.get(user, (None, ()))
@@ -117,4 +117,4 @@ def _signature(key: bytes, content: str) -> str:
 
 
 def _base64url(data: bytes) -> str:
-    return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
+    return base64.urlsafe_b64encode(data, padded=False).decode()

@@ -1,7 +1,9 @@
 """Hashing of users' passwords with Argon2id."""
 
 import unicodedata
-from typing import TYPE_CHECKING
+
+lazy from argon2 import PasswordHasher
+lazy from argon2.exceptions import VerifyMismatchError
 
 from callfs.account_rules import MAX_PASSWORD_LENGTH, MIN_PASSWORD_LENGTH
 from callfs.errors import BadRequest
@@ -9,9 +11,6 @@ from callfs.runtime.deferreds import BackgroundTasks
 from callfs.runtime.fair_queue import FairQueue, Queues
 from callfs.runtime.queued_jobs import QueuedJobs
 from callfs.runtime.threads import JobRunner
-
-if TYPE_CHECKING:
-    from argon2 import PasswordHasher
 
 MIN_LENGTH, MAX_LENGTH = MIN_PASSWORD_LENGTH, MAX_PASSWORD_LENGTH
 
@@ -48,8 +47,6 @@ class Passwords:
 
 
 def _hasher() -> PasswordHasher:
-    from argon2 import PasswordHasher
-
     # The second recommendation of RFC 9106, section 4, but in one thread.
     return PasswordHasher(time_cost=3, memory_cost=64 * 1024, parallelism=1)
 
@@ -64,8 +61,6 @@ def _hash(password: str) -> str:
 
 
 def _matches(password: str, stored: str | None) -> bool:
-    from argon2.exceptions import VerifyMismatchError
-
     if stored is None:
         _hash(password)
         return False

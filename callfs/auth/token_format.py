@@ -6,7 +6,7 @@ PyJWT is not used here, because its decoder would cost a large part of a small d
 
 import hmac
 import re
-from binascii import a2b_base64, b2a_base64
+from base64 import b64decode, urlsafe_b64encode
 from functools import lru_cache
 from typing import Annotated, Any, Literal, get_args
 
@@ -25,7 +25,6 @@ _SECOND = 1_000_000
 _LARGEST = 2**53
 _NAME = r"[a-z0-9][a-z0-9!#$&^_.+-]*"
 _TYPE = re.compile(rf"\*/\*|{_NAME}/(?:\*|{_NAME})")
-_TO_URL, _FROM_URL = bytes.maketrans(b"+/", b"-_"), bytes.maketrans(b"-_", b"+/")
 
 _Count = Annotated[int, Meta(ge=0, le=_LARGEST)]
 _UnixTime = _Count | Annotated[float, Meta(ge=0, le=_LARGEST)]
@@ -174,8 +173,8 @@ def _signer_for(key: str) -> hmac.HMAC:
 
 
 def _to_base64(data: bytes) -> str:
-    return b2a_base64(data).translate(_TO_URL, b"=\n").decode()
+    return urlsafe_b64encode(data, padded=False).decode()
 
 
 def _from_base64(text: str) -> bytes:
-    return a2b_base64(text.encode().translate(_FROM_URL) + b"==")
+    return b64decode(text, b"-_", padded=False, ignorechars=b"")

@@ -57,6 +57,7 @@ from callfs.storage.finding_codes import Code, Kind, Subject, about
 from callfs.storage.finding_identity import identify
 from callfs.storage.findings import Finding, Verdict, warning
 from callfs.telemetry.metrics import Metrics
+lazy from callfs.sftp.host_keys import read_files
 
 
 @click.command()
@@ -170,8 +171,6 @@ def check_host_keys(config: Config) -> list[Finding]:
     """Check the files of the SFTP server's host keys, if there are any."""
     if not (config.sftp.listen_addr and config.sftp.host_key_files):
         return []
-    from callfs.sftp.host_keys import read_files
-
     try:
         read_files(config.sftp.host_key_files)
     except StartupError as error:

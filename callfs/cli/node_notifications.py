@@ -19,6 +19,7 @@ from callfs.config.sources import ConfigurationError
 from callfs.jobs.health.failed_backup import find_or_record_failure
 from callfs.jobs.notifications.delivery import Attempt, Outcome, send_test
 from callfs.jobs.notifications.without_daemon import report, report_once
+lazy from callfs.jobs.notifications.notifier import startup_problem
 
 _TIMEOUT_SECONDS = 120.0
 """Enough for a round of the daemon that is in progress, and for another one."""
@@ -61,8 +62,6 @@ def report_failed_backup() -> Attempts:
 
 def report_failed_daemon() -> Attempts:
     """Report that the daemon's service has failed, unless the daemon has done so itself."""
-    from callfs.jobs.notifications.notifier import startup_problem  # it is slow to import
-
     config = _load_for_report()
     if not config.active_notifications.urls:
         _explain_silence(config)

@@ -28,6 +28,11 @@ from callfs.config.schema import BUCKET, Config
 from callfs.config.sources import Origin
 from callfs.runtime.disk_check import require_disk
 from callfs.runtime.tls_client import client_context
+lazy from callfs.cli.files.common import printable
+lazy from callfs.cli.files.failures import report_failures
+lazy from callfs.cli.importing.directory import DirectorySource
+lazy from callfs.cli.importing.overlap import check_directory
+lazy from callfs.cli.importing.source import is_local
 
 _STARTUP_TIMEOUT_SECONDS = 30
 _S3_ADDRESS = "127.0.0.1:9000"
@@ -146,12 +151,6 @@ def _create_configuration(path: Path) -> None:
 
 def _check_source(source: str, folder: Path) -> None:
     """Exit before anything is created if the source is invalid or unreadable."""
-    # These import the client package, which a node does not need.
-    from callfs.cli.files.failures import report_failures
-    from callfs.cli.importing.directory import DirectorySource
-    from callfs.cli.importing.overlap import check_directory
-    from callfs.cli.importing.source import is_local
-
     with report_failures("serve"):
         if is_local(source):
             check_directory(source, [folder])
@@ -160,8 +159,6 @@ def _check_source(source: str, folder: Path) -> None:
 
 def _import(source: str, config_file: Path, owner: str) -> int:
     """Run the import in a process of its own, so that the daemon never reads the source. Return its exit status."""
-    from callfs.cli.files.common import printable  # _check_source has imported it
-
     click.echo(f"\nImporting {printable(source)}. The node already serves the files that have arrived.\n", err=True)
     arguments = ["import", "--config", str(config_file), "--owner", owner, "--", source, "/"]
     # -P keeps modules in the working directory, which may be the source, from being imported.

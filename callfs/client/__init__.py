@@ -56,9 +56,12 @@ The package imports no server code. Apart from the fsspec adapter, it depends on
 =======================  ==================================================================
 """
 
-from typing import TYPE_CHECKING
+# asyncio would delay every command.
+__lazy_modules__ = ["callfs.client.aio.client", "callfs.client.aio.streams"]
 
 from callfs.client.accounts import Account, Key, Me, NewUser
+from callfs.client.aio.client import AsyncClient
+from callfs.client.aio.streams import AsyncDownload, AsyncWatch
 from callfs.client.changes import Change, ChangePage, Watch
 from callfs.client.client import Client
 from callfs.client.downloads import Download
@@ -137,20 +140,6 @@ from callfs.client.tokens import Token
 from callfs.client.usage import HistoryUsage, Usage, UsageByUser
 from callfs.client.values import Entry, Link, OwnLink, Stored, UnfinishedUpload, User
 from callfs.client.webhooks import SkippedMessage, Webhook, WebhookTest
-
-if TYPE_CHECKING:
-    from callfs.client.aio.client import AsyncClient
-    from callfs.client.aio.streams import AsyncDownload, AsyncWatch
-else:
-
-    def __getattr__(name: str) -> type:
-        """Import the asynchronous classes on first use, because asyncio would delay every command."""
-        if name not in __all__:
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        from callfs.client.aio import client
-
-        return getattr(client, name)
-
 
 __all__ = [
     "Access",

@@ -12,9 +12,8 @@ import io
 import operator
 import os
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Buffer, Callable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from callfs.client.connections import Response
 from callfs.client.errors import (
@@ -27,8 +26,8 @@ from callfs.client.errors import (
 )
 from callfs.client.values import Entry, from_headers
 
-if TYPE_CHECKING:
-    from _typeshed import WriteableBuffer
+type _Hash = hashlib._Hash
+"""Only the stubs have that class. As an alias, it does not break :func:`inspect.signature`."""
 
 Fetch = Callable[[Mapping[str, str]], Response]
 """A function that requests the file with extra headers, retrying transient failures."""
@@ -112,7 +111,7 @@ class Download(io.RawIOBase):
         """The file offset of the next byte to be read."""
         return self._position
 
-    def begun_with(self, digest: hashlib._Hash) -> None:
+    def begun_with(self, digest: _Hash) -> None:
         """
         Account for the bytes before :attr:`position`, so that the checksum of the whole file can be verified.
 
@@ -157,7 +156,7 @@ class Download(io.RawIOBase):
         view = memoryview(bytearray(self._available(_READ1_BYTES if size < 0 else size)))
         return bytes(view[: self._read_some(view)]) if view else b""
 
-    def readinto(self, buffer: WriteableBuffer) -> int:
+    def readinto(self, buffer: Buffer) -> int:
         """
         Fill a buffer with the next bytes. After an error, the position is unchanged.
 

@@ -19,9 +19,12 @@ An error that a local file system could also report derives from the matching :c
 local errors around a request must therefore check :func:`is_local_error`.
 """
 
+__lazy_modules__ = ["email.utils"]
+
 import json
 from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime
+from email.utils import parsedate_to_datetime
 from errno import (
     EACCES,
     ECONNABORTED,
@@ -434,7 +437,6 @@ def parse_error_response(status: int, reason: str, headers: Mapping[str, str], b
 
 def _seconds_until(date: str, now: str | None) -> float:
     """Return the time until an HTTP date, by the sender's clock if it is known. An invalid date has passed."""
-    from email.utils import parsedate_to_datetime  # it is slow to import, and rarely needed
 
     def parse(text: str) -> datetime:
         parsed = parsedate_to_datetime(text)

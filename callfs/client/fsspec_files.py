@@ -4,16 +4,13 @@ import io
 import sys
 import tempfile
 import warnings
-from collections.abc import Callable
+from collections.abc import Buffer, Callable
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, BinaryIO, cast
+from typing import Any, BinaryIO, cast
 
 from fsspec.spec import AbstractBufferedFile
 
 from callfs.client.downloads import Download
-
-if TYPE_CHECKING:
-    from _typeshed import ReadableBuffer
 
 MAX_MEMORY_BYTES = 8 * 1024 * 1024
 """The size above which a file that is being written moves from memory to a temporary file."""
@@ -80,7 +77,7 @@ class Writer(io.BufferedIOBase):
         """Change the position, and return the new one."""
         return self._spool.seek(offset, whence)
 
-    def write(self, data: ReadableBuffer) -> int:
+    def write(self, data: Buffer) -> int:
         """Add bytes at the current position. If that fails, the file is discarded."""
         if self.closed:
             raise ValueError("I/O operation on closed file")
@@ -183,7 +180,7 @@ class CompressingWriter(io.BufferedIOBase):
         """Return ``True``."""
         return True
 
-    def write(self, data: ReadableBuffer) -> int:
+    def write(self, data: Buffer) -> int:
         """Compress bytes."""
         return self._compressor.write(data)
 

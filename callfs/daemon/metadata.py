@@ -10,7 +10,7 @@ import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from twisted.python.threadpool import ThreadPool
 
@@ -33,10 +33,12 @@ from callfs.runtime.disk_space import FreeSpaceGauge
 from callfs.runtime.failpoints import Failpoint, no_failpoint
 from callfs.runtime.threads import ThreadRunner
 from callfs.telemetry.metrics import Metrics
-
-if TYPE_CHECKING:
-    from callfs.daemon.cluster import Membership
-    from callfs.redis.access import RedisAccess
+lazy from callfs.daemon.cluster import Membership, StandaloneRaftStore, build_membership, read_only_local_store
+lazy from callfs.locks.raft.service import ReplicatedLocks
+lazy from callfs.locks.redis.service import RedisLocks
+lazy from callfs.metadata.postgres.store import PostgresStore
+lazy from callfs.metadata.redis.store import RedisStore
+lazy from callfs.redis.access import RedisAccess, UnusableCAFile
 
 
 def tool_store(config: Config, reactor: Any, pool: ThreadPool, read_only: bool) -> IMetadataStore:
@@ -49,8 +51,6 @@ def tool_store(config: Config, reactor: Any, pool: ThreadPool, read_only: bool) 
     """
     if not config.raft_metadata:
         return build_store(config, reactor, pool, Metrics(), read_only=read_only)
-    from callfs.daemon.cluster import StandaloneRaftStore, build_membership, read_only_local_store
-
     if read_only:
         return read_only_local_store(config, reactor, pool)
 
@@ -99,8 +99,6 @@ def build_store(
     kind = config.metadata_store
     timeout_seconds = config.server.metadata_op_timeout
     if kind.type == "postgres":
-        from callfs.metadata.postgres.store import PostgresStore
-
         assert kind.dsn is not None
         return PostgresStore(
             kind.dsn.reveal(),
@@ -114,8 +112,6 @@ def build_store(
             failpoint=failpoint,
         )
     if kind.type == "redis":
-        from callfs.metadata.redis.store import RedisStore
-
         return RedisStore(
             redis_access(kind),
             reactor=reactor,
@@ -164,8 +160,6 @@ def inline_space_check(
 
 def redis_access(config: MetadataStoreConfig | DlmConfig) -> RedisAccess:
     """Return the Redis connection settings of a configuration section."""
-    from callfs.redis.access import RedisAccess
-
     return RedisAccess(
         config.redis_addr,
         username=config.redis_username,
@@ -204,9 +198,6 @@ def build_locks(
     if shared is not None:
         locks = LocalWorkerLocks(LocalLocks(reactor, wall_clock()), shared) if dlm.type == "local" else shared
     elif dlm.type == "redis":
-        from callfs.locks.redis.service import RedisLocks
-        from callfs.redis.access import UnusableCAFile
-
         try:
             locks = RedisLocks(
                 redis_access(dlm),
@@ -219,8 +210,6 @@ def build_locks(
         except UnusableCAFile as error:
             raise CannotTakePart(f"dlm.redis_ca_file can't be used: {error}") from error
     elif dlm.type == "raft" and membership is not None:
-        from callfs.locks.raft.service import ReplicatedLocks
-
         locks = replicated = ReplicatedLocks(
             membership.raft,
             membership.locks,

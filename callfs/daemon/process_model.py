@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.protocol import DatagramProtocol
@@ -26,9 +26,7 @@ from callfs.storage.upload_slots import LocalSlots, Slots
 from callfs.telemetry.metrics import Metrics
 from callfs.web.rest.system import Render
 from callfs.web.server.site import CallFSSite
-
-if TYPE_CHECKING:
-    from callfs.daemon.cluster import Membership
+lazy from callfs.daemon.cluster import Membership
 
 
 class ServedNode(Protocol):

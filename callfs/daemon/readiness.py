@@ -1,7 +1,7 @@
 """Readiness checks for ``/health/ready`` and the ``callfs_ready`` metric."""
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.threads import deferToThreadPool
@@ -16,9 +16,7 @@ from callfs.errors import CallFSError, MetadataUnavailable, StartupError
 from callfs.runtime.deferreds import Mutex, returns_deferred, shielded, with_timeout
 from callfs.runtime.periodic_job import PeriodicJob
 from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND
-
-if TYPE_CHECKING:
-    from callfs.daemon.cluster import Membership
+lazy from callfs.daemon.cluster import Membership
 
 BUCKET_CACHE_SECONDS = 5.0
 """How long the result of an S3 check is cached. Several load balancers may each poll every second or two."""

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from twisted.python.threadpool import ThreadPool
 
@@ -41,9 +41,8 @@ from callfs.runtime.failpoints import Failpoint
 from callfs.runtime.threads import JobRunner, ThreadRunner
 from callfs.runtime.transfer_memory import TransferMemory
 from callfs.telemetry.metrics import Metrics
-
-if TYPE_CHECKING:
-    from callfs.backends.s3.backend import S3Backend
+lazy from callfs.backends.s3.backend import S3Backend
+lazy from callfs.backends.s3.settings import S3Settings
 
 
 @dataclass
@@ -97,7 +96,7 @@ class SharedBucket:
     :param gate: blocks access to the blobs until that verification opens it.
     """
 
-    bucket: S3Backend
+    bucket: "S3Backend"  # noqa: UP037 - unquoted, it triggers the lazy import
     gate: StartupGate
     blobs: IBlobBackend
 
@@ -224,9 +223,6 @@ def build_shared_bucket(
     if part_memory is None:
         limit_bytes = node_budget(config).total_bytes // 4
         part_memory = PartMemory(reactor, limit_bytes, limit_bytes)
-    # botocore takes half a second to import, which nodes and commands without S3 can avoid.
-    from callfs.backends.s3.backend import S3Backend
-    from callfs.backends.s3.settings import S3Settings
 
     def recovered() -> None:
         # The first response is to the ownership check. Nothing else can use the bucket at that point.

@@ -26,6 +26,7 @@ import enum
 import re
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from itertools import batched
 from typing import NamedTuple
 
 import msgspec
@@ -208,8 +209,7 @@ def _drop(stamp: str) -> DropRecords:
 
 async def _write(metadata: IMetadataStore, at: int, writes: Sequence[SetRecord | DropRecords]) -> None:
     """Change records if possible. A missing one only refuses other sessions, and one that remains expires."""
-    for start in range(0, len(writes), MAX_RECORD_WRITES):
-        batch = tuple(writes[start : start + MAX_RECORD_WRITES])
+    for batch in batched(writes, MAX_RECORD_WRITES, strict=False):
         with suppress(CallFSError):
             await metadata.apply(WriteRecords(at=at, lock=batch[0].key or DELIVERIES.prefix, writes=batch))
 

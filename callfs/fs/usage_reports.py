@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
+from itertools import batched
 from typing import NamedTuple
 
 from callfs import paths
@@ -146,8 +147,7 @@ class UsageReports:
         entries = await metadata.list_children(directory.id, after, limit + 1)
         found = [each for each in entries[:limit] if each.is_directory]
         children = []
-        for start in range(0, len(found), _TREES_PER_READ):
-            batch = found[start : start + _TREES_PER_READ]
+        for batch in batched(found, _TREES_PER_READ, strict=False):
             reading = await self._read([each.id for each in batch])
             for each in batch:
                 children.append(
@@ -163,8 +163,8 @@ class UsageReports:
             [item.inode.id for item in page.items if item.inode.is_directory],
             page.cursor is None,
         )
-        for start in range(0, len(tree_ids), _TREES_PER_READ):
-            reading = await self._read(tree_ids[start : start + _TREES_PER_READ])
+        for batch in batched(tree_ids, _TREES_PER_READ, strict=False):
+            reading = await self._read(batch)
             trees |= reading.totals
             is_complete &= reading.accuracy is Accuracy.CURRENT
         of_s3, has_all_versions = await bucket_usage(self._context, principal, path, MAX_HISTORY_ITEMS)

@@ -4,6 +4,7 @@ import errno
 import math
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
+from itertools import batched
 
 import msgspec
 from twisted.internet.task import deferLater
@@ -244,16 +245,15 @@ class CacheKeeper(PeriodicService):
     async def _remove(self, blob_ids: Collection[str]) -> None:
         names = await self._call(self.directory.files_of, blob_ids) if blob_ids else []
         errors = []
-        for start in range(0, len(names), _PAGE_SIZE):
-            errors += await self._call(self.directory.delete, names[start : start + _PAGE_SIZE])
+        for batch in batched(names, _PAGE_SIZE, strict=False):
+            errors += await self._call(self.directory.delete, batch)
         if errors:
             raise errors[0]
 
     async def _unwanted(self, context: StorageContext, blob_ids: Sequence[str]) -> set[str]:
         """Return the blobs that no file references, and with encryption also those that are plaintext."""
         unwanted = set[str]()
-        for start in range(0, len(blob_ids), _PAGE_SIZE):
-            page = blob_ids[start : start + _PAGE_SIZE]
+        for page in batched(blob_ids, _PAGE_SIZE, strict=False):
             unwanted |= set(page) - await context.metadata.named_blobs(page, with_garbage=False)
         if blob_ids and (await self._context.encryption()).active:
             unwanted.update(each for each in blob_ids if not key_number(each))

@@ -90,7 +90,7 @@ def _identify(place: Path) -> bytes:
     """Return a name for the file system that has, or would get, a directory."""
     existing = _nearest(place)
     if WINDOWS:
-        return f"volume {existing.stat().st_dev & 0xFFFFFFFF}\n".encode()  # newer Pythons add 32 more bits
+        return f"volume {existing.stat().st_dev & 0xFFFFFFFF}\n".encode()  # records have the low 32 bits
     mount = mount_of(str(existing))
     if mount is None:
         return b"unknown\n"

@@ -191,8 +191,7 @@ class ThreadRunner:
         """
         Return the next job, or ``None`` if none arrives within the linger time. Runs in a pool thread.
 
-        This does not use a ``SimpleQueue`` because of a bug in CPython 3.11. If another thread takes the item just
-        as the timeout expires, ``get(timeout=...)`` blocks forever, and the pool can never stop.
+        A ``SimpleQueue`` would wake a thread for each job at once; see :meth:`_wake`.
 
         :param wake: a held lock. The code that removes it from the idle list releases it exactly once.
         """

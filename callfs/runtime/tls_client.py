@@ -1,8 +1,8 @@
 """
 The standard library's TLS contexts for outgoing connections, and the advice for a certificate that they reject.
 
-They accept the same CAs on every Python version. Since 3.13, the default is ``VERIFY_X509_STRICT``, which rejects a
-CA from a plain ``openssl req -x509`` for its missing key usage. curl and the daemon's other connections accept it.
+Python's default is ``VERIFY_X509_STRICT``, which rejects a CA from a plain ``openssl req -x509`` for its missing
+key usage. curl and the daemon's other connections accept it.
 The flag is always cleared, because ``SSL_CERT_FILE`` and the system's trust store can name such a CA too.
 
 The client imports this module, so it needs only the standard library.

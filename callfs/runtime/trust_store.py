@@ -14,6 +14,9 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
+lazy from botocore.session import Session
+lazy from requests.utils import DEFAULT_CA_BUNDLE_PATH
+
 from callfs.runtime.shared_memory import shared_memory
 from callfs.runtime.tls_client import HASHED_NAME
 
@@ -36,9 +39,7 @@ def bundle_file() -> str | None:
     paths = sorted(Path(directory).glob(HASHED_NAME)) if directory else []
     # The self-contained file sets both variables to the system's file, which is then as complete as without them.
     if not paths and os.environ.get("SSL_CERT_FILE") not in ("", None, os.environ.get("DEFAULT_SSL_CERT_FILE")):
-        # The variable may name only a bucket's private CA. Up to 0.5.0, alerts reached public services anyway.
-        from requests.utils import DEFAULT_CA_BUNDLE_PATH
-
+        # The variable may name only a bucket's private CA, and alerts must still reach public services.
         paths.append(Path(DEFAULT_CA_BUNDLE_PATH))
     if file:
         paths.append(Path(file))
@@ -69,8 +70,6 @@ def configure_requests() -> None:
 
 def aws_session() -> Any:
     """Return a botocore session that uses the trust store, unless its own settings name a bundle."""
-    from botocore.session import Session
-
     session = Session()
     if not (session.get_config_variable("ca_bundle") or os.environ.get("REQUESTS_CA_BUNDLE")):
         session.set_config_variable("ca_bundle", bundle_file())

@@ -57,21 +57,6 @@ for attempt in (bucket, twisted):
         print(error)
 """
 
-_STRICT_DEFAULTS = """
-import ssl, urllib3.connection
-
-def strict(create):
-    def create_strict(*args, **kwargs):
-        context = create(*args, **kwargs)
-        context.verify_flags |= ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
-        return context
-    return create_strict
-
-ssl.create_default_context = ssl._create_default_https_context = strict(ssl.create_default_context)
-urllib3.connection.create_urllib3_context = strict(urllib3.connection.create_urllib3_context)
-"""
-"""A module that gives any Python the defaults of 3.13."""
-
 
 def plain_ca(path):
     """Write a CA without a key usage, as most guides make it, and return the context of a server that it signed."""
@@ -89,15 +74,7 @@ def plain_ca(path):
 
 @pytest.fixture
 def private_server(tmp_path, monkeypatch):
-    """The URL of a server whose CA is in ``ca.pem``, for a Python with the defaults of 3.13 and without any CA."""
-    create = ssl.create_default_context
-
-    def create_strict(**options):
-        context = create(**options)
-        context.verify_flags |= ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
-        return context
-
-    monkeypatch.setattr(ssl, "create_default_context", create_strict)
+    """The URL of a server whose CA is in ``ca.pem``, for a Python without any CA."""
     monkeypatch.setenv("SSL_CERT_FILE", "")  # OpenSSL then skips its built-in path
     monkeypatch.setenv("SSL_CERT_DIR", str(tmp_path))
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
@@ -158,11 +135,9 @@ def test_a_private_ca(tmp_path, place):
     subprocess.run(["openssl", "rehash", directory], check=True)
     if place == "file":
         tls = plain_ca(file)
-    (tmp_path / "sitecustomize.py").write_text(_STRICT_DEFAULTS)
     with HttpReceiver(tls) as http, MailReceiver(tls) as mail:
         environment = {
             "PATH": os.environ["PATH"],
-            "PYTHONPATH": str(tmp_path),
             "HOME": str(tmp_path),
             "SSL_CERT_FILE": str(file),
             "SSL_CERT_DIR": str(directory),

@@ -373,7 +373,7 @@ def test_key_is_never_shown() -> None:
 
 
 def test_a_refused_download_prints_nothing(daemon, home):
-    """Python reports errors in a stream's finalizer since 3.13, and before that only in development mode."""
+    """Python reports errors in a stream's finalizer."""
     program = f"""
 import ssl
 from callfs.client import Client, FileNotFound

@@ -34,7 +34,7 @@ def _compiled(version):
             shutil.rmtree(unfinished := code.with_suffix(".new"), ignore_errors=True)
             unfinished.mkdir()
             subprocess.run(["tar", "-x", "-C", unfinished], input=_archive(version), check=True)
-            if sys.version_info >= (3, 15) and tuple(map(int, version.split("."))) < (0, 7):
+            if tuple(map(int, version.split("."))) < (0, 7):
                 with open(unfinished / "callfs/__init__.py", "a") as package:
                     package.write(_WITHOUT_LAZY_IMPORTS)
             compileall.compile_dir(unfinished, quiet=1)  # otherwise all nodes of a cluster would do so at once

@@ -4,6 +4,7 @@ import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import Context
+from itertools import batched
 from typing import NamedTuple
 
 import msgspec
@@ -69,8 +70,8 @@ class SmallBlobs:
 
     def _flush(self) -> None:
         waiting, self._waiting = [each for each in self._waiting if not each[1].called], []  # omit cancelled ones
-        for start in range(0, len(waiting), MAX_BATCH_BLOBS):
-            self._deliver(waiting[start : start + MAX_BATCH_BLOBS])
+        for batch in batched(waiting, MAX_BATCH_BLOBS, strict=False):
+            self._deliver(list(batch))
 
     @returns_deferred
     async def _deliver(self, batch: list[tuple[BatchedBlob, Deferred[str | None]]]) -> None:

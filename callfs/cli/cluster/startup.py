@@ -27,6 +27,7 @@ from callfs.encryption.key_file import load_keyring
 from callfs.encryption.keys import Keyring
 from callfs.errors import KeysUnusable
 from callfs.raft.membership import NO_DISK
+lazy from callfs.cli.server import run_server
 
 _UNIT_DIRECTORIES = ("/etc/systemd/system", "/lib/systemd/system", "/usr/lib/systemd/system")
 _STATE_DIRECTORY = Path("/var/lib/callfs")
@@ -128,8 +129,6 @@ class Daemon:
     def _run_in_foreground(
         self, command: str, config: Config, join: Callable[[], object] | None, summary: Summary
     ) -> int:
-        from callfs.cli.server import run_server
-
         failed = Event()
 
         def finish() -> None:

@@ -12,6 +12,7 @@ from callfs.cli.cluster.setup import init_cluster, node_options
 from callfs.cli.cluster_init.backups import cover_cluster
 from callfs.cli.options import config_option, config_path
 from callfs.config.addresses import HostPort
+lazy from callfs.cli.cluster_init.conversion import convert_service
 
 
 @cluster.command("init")
@@ -72,8 +73,6 @@ def init_command(
         raise click.UsageError(
             "--convert works in place and starts the node; omit --directory, --data and --no-start."
         )
-    from callfs.cli.cluster_init.conversion import convert_service
-
     with reporting("init"):
         convert_service(
             config_path(), options, not no_backup, lambda config: issue_token(config, expires, token_file)

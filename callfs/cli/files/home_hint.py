@@ -1,9 +1,12 @@
 """Names the user's home directory as the alternative to a target that they cannot write to."""
 
+__lazy_modules__ = ["callfs.account_rules"]
+
 import posixpath
 from contextlib import suppress
 from functools import partial
 
+from callfs.account_rules import HOMES
 from callfs.cli.files.failures import EXPECTED_ERRORS, Failures
 from callfs.cli.files.remote_paths import RemotePath, Servers
 from callfs.cli.files.undo import quoted
@@ -26,8 +29,6 @@ def _suggest_home(failures: Failures, servers: Servers, targets: tuple[RemotePat
 
 def home_instead_of(servers: Servers, target: RemotePath) -> RemotePath | None:
     """Return the user's home if they can write to it, but not to a target."""
-    from callfs.account_rules import HOMES  # its imports would slow down the start of every file command
-
     with suppress(*EXPECTED_ERRORS):  # the user has no home, the key does not cover it, or there is no server
         client = servers.client(target)
         if _may_write(client, posixpath.normpath(target.path)):

@@ -48,6 +48,7 @@ from callfs.runtime.file_owner import preserve_ownership
 from callfs.runtime.threads import ResilientThreadPool
 from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND
 from callfs.telemetry.metrics import Metrics
+lazy from callfs.cli.fsck import rebuild, unclaimed
 
 FAILURE_STATUS = 1
 _THREADS = 4
@@ -335,8 +336,6 @@ def fsck(
         return
     keys = command_keys(config)
     if modes:
-        from callfs.cli.fsck import rebuild, unclaimed
-
         if salvage:
             rebuild.salvage(config, keys, nodes, backups, force)
         elif rebuild_metadata:

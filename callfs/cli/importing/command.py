@@ -23,6 +23,8 @@ from callfs.client.servers import clean_key, trusting
 from callfs.config.loader import LoadedConfig
 from callfs.config.references import configured_paths
 from callfs.errors import InvalidPath
+lazy from callfs.cli.importing.bucket import BucketSource
+lazy from callfs.cli.importing.server import KEY_VARIABLE, ServerSource, split_url
 
 
 @click.command("import", epilog=STATUS_HELP)
@@ -106,13 +108,9 @@ def _open_source(loaded: LoadedConfig, source: str, destination: str, move: bool
         destination = paths.canonical(destination)
     # These modules take long to import.
     if source.startswith("s3://"):
-        from callfs.cli.importing.bucket import BucketSource
-
         bucket = BucketSource(source, config.backend, ca_file)
         overlap.check_server(config, bucket.endpoint, f"/{bucket.bucket}/{bucket.key}".rstrip("/"), destination)
         return bucket
-    from callfs.cli.importing.server import KEY_VARIABLE, ServerSource, split_url
-
     url, path = split_url(source)
     overlap.check_server(config, url, path, destination)
     key = clean_key(os.environ.get(KEY_VARIABLE) or read_secret(f"API key for {url}"))

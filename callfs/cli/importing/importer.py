@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import closing
 from functools import cache, partial
+from itertools import batched
 
 import click
 from msgspec.structs import replace
@@ -271,8 +272,7 @@ def _finish_directories(run: ImportRun, directories: list[SourceEntry]) -> None:
     if run.options.dry_run:
         return
     dated = [entry for entry in copied if entry.mtime is not None and run.target(entry) != paths.ROOT]
-    for start in range(0, len(dated), MAX_OPERATIONS):
-        part = dated[start : start + MAX_OPERATIONS]
+    for part in batched(dated, MAX_OPERATIONS, strict=False):
         results = run.node.execute([Update(run.target(entry), mtime=entry.mtime) for entry in part])
         for entry, result in zip(part, results, strict=True):
             if isinstance(result, CallFSError):

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from callfs.backends.interfaces import IBlobBackend
 from callfs.backends.read_cache.backend import ReadCache
@@ -39,9 +38,7 @@ from callfs.metadata.instrumented import instrumented_store
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.storage.context import QuotaSettings
 from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND
-
-if TYPE_CHECKING:
-    from callfs.daemon.cluster import Membership
+lazy from callfs.daemon.cluster import Membership, build_membership
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -67,7 +64,7 @@ class Adapters:
     disk: LocalDisk | None
     bucket: SharedBucket | None
     read_cache: ReadCache | None
-    membership: Membership | None
+    membership: "Membership | None"  # noqa: UP037 - unquoted, it triggers the lazy import
     raw_store: IMetadataStore
     store: IMetadataStore
     recent_store: IMetadataStore | None
@@ -175,8 +172,6 @@ def _build_raw_store(
         return worker_store, None
     if not config.raft_metadata:
         return build_store(config, reactor, pools.queries, metrics, lookups, runtime.failpoint), None
-    from callfs.daemon.cluster import build_membership
-
     membership = build_membership(
         config,
         reactor,

@@ -3,7 +3,6 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from twisted.internet.protocol import Factory
@@ -47,10 +46,9 @@ from callfs.web.webdav.front_end import WebdavFrontEnd
 from callfs.web.websocket.front_end import WebSocketFrontEnd
 from callfs.web.websocket.limits import ConnectionLimits
 from callfs.web.websocket.transfers import WebSocketTransfers
-
-if TYPE_CHECKING:
-    from callfs.daemon.s3_api import S3Api
-    from callfs.sftp.host_keys import HostKeys
+lazy from callfs.daemon.s3_api import S3Api, in_main_process
+lazy from callfs.daemon.sftp import add_sftp_listener, build_host_keys
+lazy from callfs.sftp.host_keys import HostKeys
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -69,7 +67,7 @@ class Protocols:
     transfers: WebSocketTransfers
     site: CallFSSite
     metrics_site: CallFSSite
-    s3_api: S3Api | None
+    s3_api: "S3Api | None"  # noqa: UP037 - unquoted, it triggers the lazy import
     peer_listener: Factory | None
     sftp_listener: Factory | None
     challenge_listener: Factory | None
@@ -112,8 +110,6 @@ def build_protocols(
 
     s3_api = peer_listener = sftp_listener = challenge_listener = None
     if config.s3.listen_addr:
-        from callfs.daemon.s3_api import S3Api, in_main_process
-
         check = in_main_process(readiness, processes)
         s3_api = S3Api(
             config,
@@ -130,8 +126,6 @@ def build_protocols(
     if certificates.for_peers is not None:
         peer_listener = site.add_listener(None, certificates.for_peers)
     if host_keys is not None:
-        from callfs.daemon.sftp import add_sftp_listener
-
         sftp_listener = add_sftp_listener(
             config, filesystem, auth.authenticator, host_keys, site, adapters.disk_space
         )
@@ -153,8 +147,6 @@ def build_protocols(
 def _build_host_keys(config: Config, filesystem: Filesystem) -> HostKeys | None:
     if not config.sftp.listen_addr:
         return None
-    from callfs.daemon.sftp import build_host_keys
-
     return build_host_keys(config, filesystem)
 
 

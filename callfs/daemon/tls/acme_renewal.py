@@ -43,6 +43,7 @@ from callfs.runtime.certificates import generate_key, key_pem
 from callfs.runtime.deferreds import Signal, with_timeout
 from callfs.runtime.durable_files import replace_durably
 from callfs.runtime.threads import WorkerThread
+lazy from callfs.daemon.tls.acme_order import order, renewal_window
 
 _ACCOUNT_FILE = "account.key"
 _CHECK_SECONDS = 60.0
@@ -171,8 +172,6 @@ class AcmeRenewal:
             await self._thread.run(replace_durably, self._directory / RENEWAL_FILE, msgspec.json.encode(info))
 
     def _fetch_window(self, info: RenewalInfo) -> tuple[tuple[float, float] | None, float | None]:
-        from callfs.daemon.tls.acme_order import renewal_window
-
         return renewal_window(self._config.server, info.certificate_id)
 
     async def _sleep(self, seconds: float) -> None:
@@ -232,8 +231,6 @@ class AcmeRenewal:
 
     def _order(self) -> Issued:
         """Order a certificate for a new key, and store both. This call blocks."""
-        from callfs.daemon.tls.acme_order import order
-
         key, replaces = new_key(), None
         # A CA may reject the field with any status, so every second attempt is a plain order.
         is_plain = self._state.attempts.count % 2 == 0

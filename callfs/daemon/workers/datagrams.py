@@ -12,7 +12,7 @@ import socket
 from collections.abc import Callable
 from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 from twisted.internet.protocol import DatagramProtocol
@@ -21,9 +21,7 @@ from callfs.daemon.workers.channel import Channel
 from callfs.errors import MetadataUnavailable
 from callfs.runtime.ipc import IpcHandlers
 from callfs.web.server.site import CallFSSite
-
-if TYPE_CHECKING:
-    from callfs.web.server.http3.connection import HTTP3Connection
+lazy from callfs.web.server.http3.connection import HTTP3Connection
 
 
 class DelegatedPort(DatagramProtocol):

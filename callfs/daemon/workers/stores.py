@@ -6,7 +6,7 @@ Each process is a client of a PostgreSQL or Redis store. The main process owns t
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from twisted.python.threadpool import ThreadPool
 
@@ -19,9 +19,9 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.sqlite.readers import Lookups
 from callfs.runtime.ipc import IpcHandlers
 from callfs.telemetry.metrics import Metrics
-
-if TYPE_CHECKING:
-    from callfs.daemon.cluster import Membership
+lazy from callfs.daemon.cluster import Membership
+lazy from callfs.metadata.raft.shared_store import SharedMembership, SharedReplicatedStore, SharedState
+lazy from callfs.metadata.raft.state_files import STATE_DIRECTORY
 
 
 @dataclass(frozen=True)
@@ -75,9 +75,6 @@ def replicated_store(
     channel: Channel, config: Config, reactor: Any, pool: ThreadPool, metrics: Metrics, lookups: Lookups | None
 ) -> IMetadataStore:
     """Build the metadata store for a worker whose node is a member of a Raft cluster."""
-    from callfs.metadata.raft.shared_store import SharedReplicatedStore, SharedState
-    from callfs.metadata.raft.state_files import STATE_DIRECTORY
-
     return SharedReplicatedStore(
         SharedState(
             channel.call,
@@ -103,6 +100,4 @@ def cluster_handlers(
     held = WorkerLockHandler(locks)
     if membership is None:
         return held.handlers, held.release_all
-    from callfs.metadata.raft.shared_store import SharedMembership
-
     return {**SharedMembership(membership.raft, membership.state).handlers, **held.handlers}, held.release_all

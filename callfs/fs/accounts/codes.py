@@ -7,6 +7,10 @@ import unicodedata
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
+lazy from cryptography.exceptions import InvalidTag
+lazy from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+lazy from pyotp import HOTP, TOTP
+
 from callfs.metadata.accounts import digest_of
 
 STEP_SECONDS = 30
@@ -27,8 +31,6 @@ def new_secret(token_bytes: Callable[[int], bytes]) -> str:
 
 def provisioning_uri(secret: str, account: str) -> str:
     """Return the ``otpauth:`` URI that an authenticator app reads from a QR code."""
-    from pyotp import TOTP
-
     return TOTP(secret).provisioning_uri(name=account, issuer_name="CallFS")
 
 
@@ -44,10 +46,9 @@ def is_totp(code: str) -> bool:
 
 def step_of(secret: str, code: str, seconds: int) -> int | None:
     """Return the latest time step in which a code is correct, among the current one and its two neighbors."""
-    from pyotp import HOTP  # TOTP.at converts to local time, which is ambiguous when daylight saving time ends
-
     current, given = seconds // STEP_SECONDS, normalized(code).encode()
     steps = range(current - 1, current + 2)
+    # TOTP.at converts to local time, which is ambiguous when daylight saving time ends.
     return max((step for step in steps if hmac.compare_digest(HOTP(secret).at(step).encode(), given)), default=None)
 
 
@@ -64,17 +65,12 @@ def recovery_digest(user_id: str, code: str) -> bytes:
 
 def seal(master: bytes, user_id: str, secret: str, token_bytes: Callable[[int], bytes]) -> bytes:
     """Encrypt a TOTP secret for one user's record."""
-    from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-
     nonce = token_bytes(_NONCE_BYTES)
     return nonce + AESGCM(_key(master)).encrypt(nonce, secret.encode(), user_id.encode())
 
 
 def unseal(masters: Sequence[bytes], user_id: str, sealed: bytes) -> str | None:
     """Return a TOTP secret, or ``None`` if none of the master secrets decrypts it."""
-    from cryptography.exceptions import InvalidTag
-    from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-
     for master in masters:
         with suppress(InvalidTag):
             cipher = AESGCM(_key(master))

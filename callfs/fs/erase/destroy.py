@@ -8,6 +8,7 @@ after an interruption: the history below a directory is found through that direc
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import batched
 
 import msgspec
 from twisted.internet.task import deferLater
@@ -103,11 +104,11 @@ async def destroy(context: FileContext, principal: Principal, path: str, found: 
 
 async def _purge(context: FileContext, principal: Principal, hidden_paths: Sequence[str]) -> int:
     purged = 0
-    for start in range(0, len(hidden_paths), _BATCH_SIZE):
+    for batch in batched(hidden_paths, _BATCH_SIZE, strict=False):
         at = context.now()
         command = Purge(
             at=at,
-            paths=tuple(hidden_paths[start : start + _BATCH_SIZE]),
+            paths=tuple(batch),
             garbage_not_before_at=context.garbage_not_before(at),
             reason=PurgeReason.REQUESTED,
             principal=principal,
@@ -118,8 +119,8 @@ async def _purge(context: FileContext, principal: Principal, hidden_paths: Seque
 
 async def _drop_traces(context: FileContext, principal: Principal, path: str) -> None:
     traces = await traces_within(context.metadata, principal, path)
-    for start in range(0, len(traces), _BATCH_SIZE):
-        keys = [key for trace in traces[start : start + _BATCH_SIZE] for key in trace_keys(trace)]
+    for batch in batched(traces, _BATCH_SIZE, strict=False):
+        keys = [key for trace in batch for key in trace_keys(trace)]
         writes = tuple(DropRecords(*key_range(key)) for key in keys)
         await _apply_and_pause(context, WriteRecords(at=context.now(), lock="traces", writes=writes))
 

@@ -4,7 +4,7 @@ Cursors for pages of the history.
 A page can end at an item that its reader may not see. The position contains that item's path, so it is encrypted.
 """
 
-from base64 import urlsafe_b64decode, urlsafe_b64encode
+from base64 import b64decode, urlsafe_b64encode
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
 
@@ -49,14 +49,14 @@ class Cursors:
             return None
         nonce = self._token_bytes(_NONCE_BYTES)
         sealed = AESGCM(self._key()).encrypt(nonce, msgspec.msgpack.encode(position), request.encode())
-        return urlsafe_b64encode(nonce + sealed).decode().rstrip("=")
+        return urlsafe_b64encode(nonce + sealed, padded=False).decode()
 
     def decode(self, request: str, cursor: str | None) -> Position:
         """Return the position of a cursor, which is empty for the first page."""
         if not cursor:
             return ()
         try:
-            data = urlsafe_b64decode(cursor + "==")
+            data = b64decode(cursor, b"-_", padded=False, ignorechars=b"")
             plain = AESGCM(self._key()).decrypt(data[:_NONCE_BYTES], data[_NONCE_BYTES:], request.encode())
         except InvalidTag, ValueError:
             raise BadRequest("the cursor is invalid or belongs to another request; start without one") from None

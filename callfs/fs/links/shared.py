@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import suppress
+from itertools import batched
 
 import msgspec
 from twisted.logger import Logger
@@ -312,8 +313,8 @@ class SharedLinks:
     async def _stored_to(self, ids: set[str], user: str, after: tuple[int, bytes]) -> AsyncIterator[Link]:
         """Like :meth:`_stored`, but only the links to some inodes."""
         targets, found = list(ids), list[Link]()
-        for start in range(0, len(targets), PAGE_SIZE):
-            page = await self._context.metadata.links_to(targets[start : start + PAGE_SIZE])
+        for batch in batched(targets, PAGE_SIZE, strict=False):
+            page = await self._context.metadata.links_to(batch)
             found += (each for each in page if user in (ANY_CREATOR, each.created_by) and _position(each) > after)
         for link in sorted(found, key=_position):
             yield link

@@ -12,7 +12,7 @@ created for an existing row either.
 
 import hashlib
 import hmac
-from base64 import urlsafe_b64decode, urlsafe_b64encode
+from base64 import b64decode, urlsafe_b64encode
 from collections.abc import Sequence
 
 from callfs.errors import LinkNotFound
@@ -117,15 +117,15 @@ def _signature(secret: bytes, random: bytes, link: Link) -> bytes:
 
 
 def _encode(data: bytes) -> str:
-    return urlsafe_b64encode(data).rstrip(b"=").decode("ascii")
+    return urlsafe_b64encode(data, padded=False).decode("ascii")
 
 
 def _decode(text: str, size: int) -> bytes:
-    """Decode base64url strictly. Python skips unknown characters and ignores spare bits, so re-encode to check."""
+    """Decode base64url strictly. Each value has only one valid spelling."""
     try:
-        data = urlsafe_b64decode(text.encode("ascii") + b"=" * (-len(text) % 4))
+        data = b64decode(text, b"-_", padded=False, ignorechars=b"", canonical=True)
     except ValueError:
         raise LinkNotFound(NOT_FOUND) from None
-    if len(data) != size or _encode(data) != text:
+    if len(data) != size:
         raise LinkNotFound(NOT_FOUND)
     return data

@@ -113,9 +113,9 @@ def restrict_process(reads_pdfs: bool = True, memory_bytes: int = MAX_MEMORY_BYT
 
 
 def _finish_lazy_imports() -> None:
-    """Load the modules that Python 3.15 would import on first use (PEP 810), as it does for much of Pillow."""
+    """Load the modules that Python would import on first use (PEP 810), as it does for much of Pillow."""
     tried: set[str] = set()
-    while pending := set(getattr(sys, "lazy_modules", ())) - tried:
+    while pending := set(sys.lazy_modules) - tried:
         tried |= pending
         for name in sorted(pending):
             with suppress(ImportError):  # the name is that of an attribute, or of an optional module

@@ -17,6 +17,7 @@ from twisted.python.failure import Failure
 from twisted.web.client import Agent, BrowserLikePolicyForHTTPS
 from twisted.web.http_headers import Headers
 from twisted.web.iweb import IResponse
+lazy from treq.client import HTTPClient
 
 from callfs import __version__
 from callfs.errors import BadRequest
@@ -199,9 +200,6 @@ class Sender:
         return Outcome(status, f"the receiver responded with status {status}{advice}", delay)
 
     async def _post(self, url: str, headers: dict[str, str], body: bytes) -> IResponse:
-        # Imported lazily because it is slow to load and most nodes have no webhooks.
-        from treq.client import HTTPClient
-
         headers |= {"Content-Type": "application/json", "User-Agent": f"CallFS/{__version__}"}
         parts = urlsplit(url)
         userinfo, _, authority = parts.netloc.rpartition("@")

@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import batched
 
 from twisted.logger import Logger
 
@@ -243,8 +244,8 @@ async def delete_kept(context: FileContext) -> int:
             "the objects that the bucket keeps were not deleted, because the database may be rewound or a copy; "
             "check callfs status, and try again in a minute"
         )
-    for start in range(0, len(kept), _CONCURRENT_FILES):
-        group, bucket = kept[start : start + _CONCURRENT_FILES], await context.backend_at(S3Placement())
+    for batch in batched(kept, _CONCURRENT_FILES, strict=False):
+        group, bucket = batch, await context.backend_at(S3Placement())
         await gather_all([bucket.delete(row.blob.id) for row in group])
         await context.metadata.apply(DropGarbage(at=context.now(), ids=tuple(row.id for row in group)))
     return len(kept)

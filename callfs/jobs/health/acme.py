@@ -209,7 +209,7 @@ def certificate_id(leaf: x509.Certificate) -> str | None:
     with suppress(x509.ExtensionNotFound):
         if authority := leaf.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value.key_identifier:
             serial = leaf.serial_number.to_bytes(leaf.serial_number.bit_length() // 8 + 1, signed=True)
-            return ".".join(base64.urlsafe_b64encode(each).decode().rstrip("=") for each in (authority, serial))
+            return ".".join(base64.urlsafe_b64encode(each, padded=False).decode() for each in (authority, serial))
     return None
 
 

@@ -6,6 +6,7 @@ key number and then by time. A range therefore costs one request per prefix, and
 """
 
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from itertools import batched
 
 import msgspec
 
@@ -128,6 +129,6 @@ class Candidates:
         await self._write([(DropRecords(*key_range(_CANDIDATES.prefix + each)),) for each in blob_ids])
 
     async def _write(self, changes: Sequence[Sequence[SetRecord | DropRecords]]) -> None:
-        for start in range(0, len(changes), _WRITE_BATCH_SIZE):
-            writes = tuple(write for change in changes[start : start + _WRITE_BATCH_SIZE] for write in change)
+        for batch in batched(changes, _WRITE_BATCH_SIZE, strict=False):
+            writes = tuple(write for change in batch for write in change)
             await self._metadata.apply(WriteRecords(at=self._now(), lock="orphans", writes=writes))

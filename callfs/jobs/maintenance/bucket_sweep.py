@@ -7,6 +7,7 @@ older candidates, and the counts with which the brakes still judge the whole buc
 
 from collections.abc import Callable, Sequence
 from functools import cached_property
+from itertools import batched
 
 import msgspec
 from msgspec.structs import replace
@@ -145,10 +146,10 @@ class BucketSweep(Sweep):
 
     async def _still_orphaned(self, blob_ids: Sequence[str], is_held: Callable[[str], bool]) -> list[str]:
         unheld, orphans = [each for each in blob_ids if not is_held(each)], []
-        for start in range(0, len(unheld), PAGE_SIZE):
+        for batch in batched(unheld, PAGE_SIZE, strict=False):
             if self._stopping():
                 raise Stopped
-            orphans += await find_orphans(unheld[start : start + PAGE_SIZE], self._backend, self._metadata)
+            orphans += await find_orphans(batch, self._backend, self._metadata)
         return orphans
 
     async def _remember(self, found: Pass, verdict: Verdict) -> None:

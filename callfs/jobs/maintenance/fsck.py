@@ -9,6 +9,7 @@ import enum
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
+from itertools import batched
 
 from callfs.backends.crc_hasher import hasher_for
 from callfs.backends.interfaces import IMPOSSIBLE_SIZE, BlobDamaged, BlobMissing, IBlobBackend, IBlobReader
@@ -166,8 +167,7 @@ class ConsistencyCheck:
                     inventory.expect(blob for blob in listed if backend_of(blob.placement) == name)
                 individual = [blob for blob in page.unverified if not self._is_checked_by_listing(blob)]
                 checked += page.count - len(page.unverified)
-                for start in range(0, len(individual), MAX_CONCURRENT):
-                    batch = individual[start : start + MAX_CONCURRENT]
+                for batch in batched(individual, MAX_CONCURRENT, strict=False):
                     for finding in await self._findings(batch):
                         yield finding
                     checked += len(batch)

@@ -2,6 +2,7 @@
 
 import enum
 from collections.abc import Callable, Mapping, Sequence
+from itertools import batched
 
 from callfs.backends.interfaces import IBlobBackend
 from callfs.errors import BadRequest
@@ -74,9 +75,9 @@ class Repair:
         quarantined: list[str] = []
         for name, backend in self._backends.items():
             ids = [f.blob_id for f in findings if f.backend == name and f.blob_id is not None]
-            for start in range(0, len(ids), PAGE_SIZE):
+            for batch in batched(ids, PAGE_SIZE, strict=False):
                 quarantined += await condemn_and_quarantine(
-                    ids[start : start + PAGE_SIZE], backend, self._metadata, self._now(), self._metrics
+                    batch, backend, self._metadata, self._now(), self._metrics
                 )
         return quarantined
 

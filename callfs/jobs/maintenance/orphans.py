@@ -20,6 +20,7 @@ deletes content without being told to, so each step has a safeguard:
 
 import enum
 from collections.abc import AsyncGenerator, Callable, Sequence
+from itertools import batched
 
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger, LogLevel
@@ -346,12 +347,10 @@ class Sweep:
         return [blob_id for blob_id in found.candidates if self._seen.get(blob_id, seconds) <= latest]
 
     async def _condemn(self, confirmed: list[str]) -> None:
-        for start in range(0, len(confirmed), PAGE_SIZE):
+        for batch in batched(confirmed, PAGE_SIZE, strict=False):
             if self._stopping():
                 return
-            await condemn_and_quarantine(
-                confirmed[start : start + PAGE_SIZE], self._backend, self._metadata, self._now(), self._metrics
-            )
+            await condemn_and_quarantine(batch, self._backend, self._metadata, self._now(), self._metrics)
 
     async def _purge(self) -> None:
         """

@@ -25,6 +25,9 @@ from functools import partial
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
+lazy import apprise
+lazy import requests
+
 from callfs.runtime.tls_client import configure_libraries
 from callfs.runtime.trust_store import configure_requests
 
@@ -95,8 +98,6 @@ class _Redirects(threading.local):
 
     def watch(self) -> None:
         """Examine all responses in this process. Apprise has no hook for that."""
-        import requests
-
         examine = self._examine
 
         class WatchedSession(requests.Session):
@@ -135,8 +136,6 @@ def _prepare_message(
     url: str, message: dict[str, str] | None, seconds: float, causes: _Causes
 ) -> Callable[[], str]:
     """Parse a URL, and return the function that sends to it. Without a message, nothing is sent."""
-    import apprise
-
     # With the default of four seconds, a slow receiver would get the same message at every retry.
     apprise.URLBase.socket_connect_timeout = apprise.URLBase.socket_read_timeout = seconds
     # The default asset makes receivers load Apprise's icons from the web.

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from itertools import islice
+from itertools import batched, islice
 
 from callfs.errors import CallFSError
 from callfs.metadata.storage.stored import damaged_ids
@@ -37,8 +37,7 @@ class InlineScrub:
     async def verify(self, blobs: Sequence[BlobRef]) -> None:
         """Read inline content from this node's store, and repair or mark the damaged files."""
         metadata = self._context.metadata
-        for start in range(0, len(blobs), _CONCURRENT_READS):
-            batch = blobs[start : start + _CONCURRENT_READS]
+        for batch in batched(blobs, _CONCURRENT_READS, strict=False):
             contents = await gather_all([self._read(blob) for blob in batch])
             for blob, content in zip(batch, contents, strict=True):
                 if await is_intact(self._context, content, blob):

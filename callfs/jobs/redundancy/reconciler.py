@@ -9,6 +9,7 @@ import math
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
+from itertools import batched
 
 from twisted.application.service import Service
 from twisted.internet.defer import CancelledError, gatherResults
@@ -217,8 +218,8 @@ class Reconciler(Service):
             if responsible_node(inode_id, workers) == own_id and not self._files.is_waiting(inode_id, context.now())
         ]
         improved = False
-        for first in range(0, len(due), _BATCH_FILES):
-            found = await gather_all([self._find(group, each) for each in due[first : first + _BATCH_FILES]])
+        for some in batched(due, _BATCH_FILES, strict=False):
+            found = await gather_all([self._find(group, each) for each in some])
             for batch in _batches(inode for inode in found if inode is not None):
                 if not self.running:
                     return False

@@ -6,6 +6,7 @@ responsible for each walk only to avoid duplicate work.
 """
 
 from collections.abc import Callable, Sequence
+from itertools import batched
 from typing import Any
 
 from msgspec.structs import replace
@@ -41,12 +42,12 @@ async def update_goals(context: StorageContext, files: Sequence[Inode], replica:
     :raises callfs.errors.Conflict: a file was moved after it was read.
     """
     count = 0
-    for start in range(0, len(files), _BATCH_SIZE):
+    for batch in batched(files, _BATCH_SIZE, strict=False):
         commands = [
             context.metadata.apply(
                 UpdateGoal(at=context.earliest(), inode_id=file.id, path=file.path, replica=replica)
             )
-            for file in files[start : start + _BATCH_SIZE]
+            for file in batch
         ]
         count += sum(result.count for result in await gather_all(commands))
     if count:

@@ -1,6 +1,7 @@
 """Renews the leases that a node holds in Redis, and detects those that have expired."""
 
 from collections.abc import Mapping
+from itertools import batched
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
@@ -46,8 +47,8 @@ class LeaseRenewal:
     def renew(self) -> None:
         """Start renewing every lease that has not been lost."""
         leases = [lease for lease in self._held.values() if not lease.lost]
-        for start in range(0, len(leases), _RENEW_BATCH_SIZE):
-            Deferred.fromCoroutine(self._renew_batch(leases[start : start + _RENEW_BATCH_SIZE]))
+        for batch in batched(leases, _RENEW_BATCH_SIZE, strict=False):
+            Deferred.fromCoroutine(self._renew_batch(list(batch)))
 
     async def _renew_batch(self, leases: list[Lease]) -> None:
         sent_at = self._clock.seconds()

@@ -115,70 +115,68 @@ def _indexing(decide: Callable[[Any, Facts], Decision]) -> Callable[[Any, Facts]
     return decide_and_index
 
 
-_UNINDEXED = frozendict[type[Command[Any]], Callable[[Any, Facts], Decision]](
-    {
-        CreateFile: create_file,
-        PutFile: put_file,
-        CreateDirectory: create_directory,
-        Remove: remove,
-        TakeApart: take_apart,
-        Restore: restore,
-        Purge: purge,
-        KeepUnfinished: keep_unfinished,
-        Withdraw: withdraw,
-        RevokeRetained: revoke_retained,
-        PostponeExpiry: postpone_expiry,
-        Move: move,
-        Relocate: relocate,
-        QueueRepair: queue_repair,
-        LockPath: lock_path,
-        RefreshLock: refresh_lock,
-        UnlockPath: unlock_path,
-        NoteCopy: note_copy,
-        IssueLink: issue_link,
-        ConsumeLink: consume_link,
-        ClaimLink: claim_link,
-        SettleClaim: settle_claim,
-        RevokeLink: revoke_link,
-        RecordLinkPrivacy: record_link_privacy,
-        RegisterInstance: register_instance,
-        ForgetInstance: forget_instance,
-        MarkDraining: mark_draining,
-        BeginImport: begin_import,
-        ImportRecords: import_records,
-        FinishImport: finish_import,
-        Activate: activate,
-        WriteRecords: write_records,
-        AddRecords: write_records,
-        SetDirectory: set_directory,
-        SetAccess: set_access,
-        UpdateGoal: update_goal,
-        MarkDamaged: mark_damaged,
-        RepairInline: repair_inline,
-        SetEncryption: set_encryption,
-        ChargeFiles: charge_files,
-        AbandonBlobs: abandon_blobs,
-        **directories.DECISIONS,
-        **settings.DECISIONS,
-        **multipart.DECISIONS,
-        **versions.DECISIONS,
-        **publishing.DECISIONS,
-    }
-)
+_Decisions = dict[type[Command[Any]], Callable[[Any, Facts], Decision]]
+
+_UNINDEXED: _Decisions = {
+    CreateFile: create_file,
+    PutFile: put_file,
+    CreateDirectory: create_directory,
+    Remove: remove,
+    TakeApart: take_apart,
+    Restore: restore,
+    Purge: purge,
+    KeepUnfinished: keep_unfinished,
+    Withdraw: withdraw,
+    RevokeRetained: revoke_retained,
+    PostponeExpiry: postpone_expiry,
+    Move: move,
+    Relocate: relocate,
+    QueueRepair: queue_repair,
+    LockPath: lock_path,
+    RefreshLock: refresh_lock,
+    UnlockPath: unlock_path,
+    NoteCopy: note_copy,
+    IssueLink: issue_link,
+    ConsumeLink: consume_link,
+    ClaimLink: claim_link,
+    SettleClaim: settle_claim,
+    RevokeLink: revoke_link,
+    RecordLinkPrivacy: record_link_privacy,
+    RegisterInstance: register_instance,
+    ForgetInstance: forget_instance,
+    MarkDraining: mark_draining,
+    BeginImport: begin_import,
+    ImportRecords: import_records,
+    FinishImport: finish_import,
+    Activate: activate,
+    WriteRecords: write_records,
+    AddRecords: write_records,
+    SetDirectory: set_directory,
+    SetAccess: set_access,
+    UpdateGoal: update_goal,
+    MarkDamaged: mark_damaged,
+    RepairInline: repair_inline,
+    SetEncryption: set_encryption,
+    ChargeFiles: charge_files,
+    AbandonBlobs: abandon_blobs,
+    **directories.DECISIONS,
+    **settings.DECISIONS,
+    **multipart.DECISIONS,
+    **versions.DECISIONS,
+    **publishing.DECISIONS,
+}
 
 DECISIONS: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = frozendict(
     {kind: _indexing(decide) for kind, decide in _UNINDEXED.items()}
 )
 
-LEGACY_DECISIONS = frozendict[type[Command[Any]], Callable[[Any, Facts], Decision]](
-    {
-        **DECISIONS,
-        LockPath: legacy.lock_path,
-        RefreshLock: legacy.refresh_lock,
-        UnlockPath: legacy.unlock_path,
-        NoteCopy: legacy.note_copy,
-    }
-)
+_LEGACY: _Decisions = {
+    LockPath: legacy.lock_path,
+    RefreshLock: legacy.refresh_lock,
+    UnlockPath: legacy.unlock_path,
+    NoteCopy: legacy.note_copy,
+}
+LEGACY_DECISIONS = frozendict({**DECISIONS, **_LEGACY})
 """The decisions before rules version 3, which only Raft nodes use."""
 
 MAINTENANCE_COMMANDS: tuple[type[Command[Any]], ...] = (

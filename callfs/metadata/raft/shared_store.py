@@ -8,7 +8,7 @@ is recent enough for a read. Workers read the database file directly.
 import sqlite3
 import struct
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 import msgspec
 from twisted.internet.defer import Deferred, succeed
@@ -32,9 +32,7 @@ from callfs.raft.membership import OLDEST_VERSION
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.ipc import IpcCall, IpcHandlers
 from callfs.telemetry.metrics import Metrics
-
-if TYPE_CHECKING:
-    from callfs.metadata.raft.state_machine import MetadataState
+lazy from callfs.metadata.raft.state_machine import MetadataState
 
 _PROPOSAL = struct.Struct("<I?")
 """The prefix of a command: its required version, and whether it needs free disk space."""

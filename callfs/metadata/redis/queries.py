@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import batched
 
 from callfs import paths
 from callfs.errors import CallFSError
@@ -176,8 +177,7 @@ class RedisQueries:
     async def named_blobs(self, blob_ids: Sequence[str], with_garbage: bool = True) -> frozenset[str]:
         """See :meth:`IMetadataStore.named_blobs`."""
         referenced: set[str] = set()
-        for start in range(0, len(blob_ids), _BLOB_LOOKUP_BATCH_SIZE):
-            batch = blob_ids[start : start + _BLOB_LOOKUP_BATCH_SIZE]
+        for batch in batched(blob_ids, _BLOB_LOOKUP_BATCH_SIZE, strict=False):
             reply = await self._run_script(PAGES, "named", int(with_garbage), *batch)
             referenced.update(blob_id.decode() for blob_id in decode_reply(reply))
         return frozenset(referenced)

@@ -2,7 +2,6 @@
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import closing
-from typing import TYPE_CHECKING
 
 from twisted.internet.defer import succeed
 
@@ -21,9 +20,7 @@ from callfs.offline.restore.cluster_content import ClusterContent
 from callfs.runtime.in_flight import filter_in_order, map_in_order
 from callfs.runtime.written_file import set_written_path
 from callfs.storage.content.copy_blob import iter_chunks
-
-if TYPE_CHECKING:
-    from callfs.backends.s3.backend import S3Backend
+lazy from callfs.backends.s3.backend import S3Backend
 
 Entry = tuple[File, BlobRef]
 

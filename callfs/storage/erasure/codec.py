@@ -11,6 +11,7 @@ from functools import cache, lru_cache
 from typing import Protocol, cast
 
 from twisted.logger import Logger
+lazy import zfec
 
 from callfs.storage.erasure import isal
 
@@ -108,13 +109,9 @@ def _log_codec(codec: str) -> None:
 # zfec is imported on first use, because most commands and many nodes never need it.
 @lru_cache(maxsize=32)
 def _encoder(data_shards: int, total: int) -> _Coder:
-    import zfec
-
     return cast(_Coder, zfec.Encoder(data_shards, total))
 
 
 @lru_cache(maxsize=32)
 def _decoder(data_shards: int, total: int) -> _Coder:
-    import zfec
-
     return cast(_Coder, zfec.Decoder(data_shards, total))

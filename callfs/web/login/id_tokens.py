@@ -3,6 +3,8 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+lazy import jwt
+
 from callfs.errors import AuthenticationFailed
 
 ALGORITHMS = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA")
@@ -21,9 +23,6 @@ def verify(
     :param keys: the provider's JSON Web Keys.
     :raises AuthenticationFailed: the token is not valid for this client and this sign-in.
     """
-    # Imported lazily because most nodes have no provider.
-    import jwt
-
     try:
         claims: dict[str, Any] = jwt.decode(
             token,
@@ -47,8 +46,6 @@ def verify(
 
 def _signing_key(token: str, keys: Sequence[Mapping[str, Any]]) -> Any:
     """Return the provider's public key that the token's header selects."""
-    import jwt
-
     header = jwt.get_unverified_header(token)
     algorithm = header.get("alg")
     if algorithm not in ALGORITHMS:

@@ -13,6 +13,8 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
 from twisted.web.client import Agent, BrowserLikePolicyForHTTPS
 from twisted.web.http_headers import Headers
+lazy from treq import collect
+lazy from treq.client import HTTPClient
 
 from callfs import __version__
 from callfs.config.addresses import is_secure_url
@@ -196,10 +198,6 @@ class Provider:
     async def _request(
         self, connections: Connections, url: str, form: dict[str, str] | None, headers: dict[str, str]
     ) -> tuple[int, bytes]:
-        # Imported lazily because it is slow to load and most nodes have no provider.
-        from treq import collect
-        from treq.client import HTTPClient
-
         response: Any = await HTTPClient(TreqAgent(Agent.usingEndpointFactory(self._reactor, connections))).request(
             "GET" if form is None else "POST",
             url,
@@ -232,4 +230,4 @@ def _unavailable(url: str, reason: str) -> ServiceUnavailable:
 
 
 def _base64url(data: bytes) -> str:
-    return urlsafe_b64encode(data).rstrip(b"=").decode()
+    return urlsafe_b64encode(data, padded=False).decode()

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IAddress, IDelayedCall, IOpenSSLServerConnectionCreator, IProtocol
@@ -24,9 +24,7 @@ from callfs.web.server.http.refusal import RefusedConnection, too_many_connectio
 from callfs.web.server.http.short_path import ShortPath
 from callfs.web.server.http.tls_negotiator import HTTP_2, ApplicationProtocol, SiteConnection, TLSNegotiator
 from callfs.web.server.http2.connection import HTTP2Connection
-
-if TYPE_CHECKING:
-    from callfs.web.server.http3.endpoint import Admission
+lazy from callfs.web.server.http3.endpoint import Admission, Endpoint
 
 MAX_REFUSED = 64
 """The maximum number of refused connections that receive an error response at once. The rest are just closed."""
@@ -228,9 +226,6 @@ class CallFSSite(Factory):
         :param admission: if given, counts the connections in place of this site.
         :return: the protocol for a UDP port, which must stay open until :meth:`stop` completes.
         """
-        # Imported lazily because it is slow to load and most nodes do not need it.
-        from callfs.web.server.http3.endpoint import Endpoint
-
         return Endpoint(self._context, admission or self, certificate)
 
     def admit(self, connection: SiteConnection, address: str) -> bool:

@@ -55,29 +55,10 @@ def _resource_type(inode: Inode) -> str:
     return "<D:collection/>" if inode.is_directory else ""
 
 
-_OFFICE = "application/vnd.openxmlformats-officedocument"
-_NEWER_TYPES = {
-    ".docx": f"{_OFFICE}.wordprocessingml.document",
-    ".xlsx": f"{_OFFICE}.spreadsheetml.sheet",
-    ".pptx": f"{_OFFICE}.presentationml.presentation",
-    ".odt": "application/vnd.oasis.opendocument.text",
-    ".ods": "application/vnd.oasis.opendocument.spreadsheet",
-    ".odp": "application/vnd.oasis.opendocument.presentation",
-    ".epub": "application/epub+zip",
-    ".flac": "audio/flac",
-    ".m4a": "audio/mp4",
-    ".md": "text/markdown",
-    ".mkv": "video/x-matroska",
-    ".ogg": "audio/ogg",
-    ".webp": "image/webp",
-}
-"""Common types that Python 3.11 does not know."""
-
-
 @cache
 def _types_by_extension() -> Mapping[str, str]:
     """Return Python's own table. The system's tables would differ between nodes."""
-    return mimetypes.MimeTypes().types_map[True] | _NEWER_TYPES
+    return mimetypes.MimeTypes().types_map[True]
 
 
 def _content_type(inode: Inode) -> str | None:

@@ -2,14 +2,11 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
 
 from callfs.model import Principal
 from callfs.runtime.requesters import Client, Requester, client_of
 from callfs.runtime.tcp import has_peer_closed, round_trip_seconds, underlying_socket
-
-if TYPE_CHECKING:
-    from callfs.web.websocket.connection import TransferConnection
+lazy from callfs.web.websocket.connection import TransferConnection
 
 
 class _Caller:

@@ -4,7 +4,6 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
@@ -26,9 +25,7 @@ from callfs.web.messages import Sender
 from callfs.web.server.http.paced_output import PacedOutput, SourceFailed
 from callfs.web.websocket.caller import working_for
 from callfs.web.websocket.close_codes import NORMAL_CLOSURE, close_code, close_reason
-
-if TYPE_CHECKING:
-    from callfs.web.websocket.connection import TransferConnection
+lazy from callfs.web.websocket.connection import TransferConnection
 
 MESSAGE_BYTES = 64 * 1024
 

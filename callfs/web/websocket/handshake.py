@@ -115,7 +115,7 @@ def _bearer(encoded: str) -> str:
         return _NO_KEY
     unpadded = encoded.rstrip("=")
     try:
-        return f"Bearer {base64.urlsafe_b64decode(unpadded + '=' * (-len(unpadded) % 4)).decode('utf-8')}"
+        return f"Bearer {base64.urlsafe_b64decode(unpadded).decode('utf-8')}"
     except binascii.Error, UnicodeDecodeError:
         return _NO_KEY
 

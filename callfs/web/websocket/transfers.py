@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
@@ -26,9 +26,7 @@ from callfs.web.websocket.download import DownloadSource, DownloadTransfer
 from callfs.web.websocket.handshake import Handshake, Mode, parse_handshake
 from callfs.web.websocket.limits import ConnectionLimits
 from callfs.web.websocket.upload import UploadTarget, UploadTransfer
-
-if TYPE_CHECKING:
-    from callfs.web.websocket.connection import TransferConnection
+lazy from callfs.web.websocket.connection import TransferConnection, autobahn_factory
 
 _log = Logger()
 
@@ -109,8 +107,6 @@ class WebSocketTransfers:
         if self._factory is None:
             # Few nodes ever get a WebSocket. Autobahn takes 5 MiB, and its import would stall the reactor.
             await self._threads.run(import_module, "callfs.web.websocket.connection")
-        from callfs.web.websocket.connection import TransferConnection, autobahn_factory
-
         self._factory = self._factory or autobahn_factory(self._clock)
         transfer = await self._build_transfer(request, sender, handshake)
         if self._stopped is not None:

@@ -1,7 +1,6 @@
 """WebSocket uploads: the concatenated messages become the file's new content."""
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
@@ -17,9 +16,7 @@ from callfs.web.messages import Sender
 from callfs.web.server.http.request_body import BodyStream
 from callfs.web.websocket.caller import working_for
 from callfs.web.websocket.close_codes import NORMAL_CLOSURE, close_code, close_reason
-
-if TYPE_CHECKING:
-    from callfs.web.websocket.connection import TransferConnection
+lazy from callfs.web.websocket.connection import TransferConnection
 
 _log = Logger()
 

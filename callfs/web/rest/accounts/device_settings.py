@@ -47,4 +47,4 @@ def _obscure(password: str) -> str:
     nonce = os.urandom(16)
     encryptor = Cipher(algorithms.AES(_RCLONE_CIPHER_KEY), modes.CTR(nonce)).encryptor()
     obscured = nonce + encryptor.update(password.encode()) + encryptor.finalize()
-    return base64.urlsafe_b64encode(obscured).decode().rstrip("=")
+    return base64.urlsafe_b64encode(obscured, padded=False).decode()

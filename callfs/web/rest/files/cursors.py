@@ -51,7 +51,9 @@ def encode_cursor(directory: str, recursive: bool, after: str) -> str:
     :param after: the continuation key that the file system returned for the next page.
     """
     payload = after.encode("utf-8")
-    return base64.urlsafe_b64encode(_checksum(directory, recursive, payload) + payload).decode("ascii").rstrip("=")
+    return base64.urlsafe_b64encode(_checksum(directory, recursive, payload) + payload, padded=False).decode(
+        "ascii"
+    )
 
 
 def decode_cursor(cursor: str, directory: str, recursive: bool) -> str:
@@ -64,7 +66,7 @@ def decode_cursor(cursor: str, directory: str, recursive: bool) -> str:
     if _CURSOR_PATTERN.fullmatch(cursor) is None:
         raise invalid
     try:
-        raw = base64.b64decode(cursor + "=" * (-len(cursor) % 4), altchars=b"-_", validate=True)
+        raw = base64.b64decode(cursor, b"-_", padded=False, ignorechars=b"")
         after = raw[_CHECKSUM_BYTES:].decode("utf-8")
     except binascii.Error, ValueError:
         raise invalid from None
