@@ -4,6 +4,7 @@ Programs written against a release keep working: URLs, commands, configurations,
 ``tests/data/format-*/names.json`` lists the names of each release. Names may be added, but never removed.
 """
 
+import inspect
 import json
 from pathlib import Path
 
@@ -61,6 +62,15 @@ def test_configuration(name, before):
             None,
         )
     assert name in VALUE_TYPES
+
+
+def test_the_signatures_of_the_client_can_be_inspected():
+    """Python evaluates the annotations for that, so each must name something that exists at run time."""
+    for name in client.__all__:
+        value = getattr(client, name)
+        methods = [each for _, each in inspect.getmembers(value, inspect.isfunction)]
+        for function in methods if inspect.isclass(value) else [value]:
+            assert inspect.signature(function) is not None
 
 
 def test_defaults():

@@ -177,4 +177,4 @@ def _to_base64(data: bytes) -> str:
 
 
 def _from_base64(text: str) -> bytes:
-    return b64decode(text, b"-_", padded=False, ignorechars=b"")
+    return b64decode(text, b"-_", padded=False, ignorechars=b"=")

@@ -87,6 +87,10 @@ class LocalDisk:
     presence: DiskPresence
 
 
+type _S3Backend = S3Backend
+"""A dataclass evaluates the types of its fields, which would trigger the lazy import."""
+
+
 @dataclass(frozen=True, kw_only=True)
 class SharedBucket:
     """
@@ -96,7 +100,7 @@ class SharedBucket:
     :param gate: blocks access to the blobs until that verification opens it.
     """
 
-    bucket: "S3Backend"  # noqa: UP037 - unquoted, it triggers the lazy import
+    bucket: _S3Backend
     gate: StartupGate
     blobs: IBlobBackend
 

@@ -41,6 +41,10 @@ from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND
 lazy from callfs.daemon.cluster import Membership, build_membership
 
 
+type _Membership = Membership
+"""A dataclass evaluates the types of its fields, which would trigger the lazy import."""
+
+
 @dataclass(frozen=True, kw_only=True)
 class Adapters:
     """
@@ -64,7 +68,7 @@ class Adapters:
     disk: LocalDisk | None
     bucket: SharedBucket | None
     read_cache: ReadCache | None
-    membership: "Membership | None"  # noqa: UP037 - unquoted, it triggers the lazy import
+    membership: _Membership | None
     raw_store: IMetadataStore
     store: IMetadataStore
     recent_store: IMetadataStore | None

@@ -51,6 +51,10 @@ lazy from callfs.daemon.sftp import add_sftp_listener, build_host_keys
 lazy from callfs.sftp.host_keys import HostKeys
 
 
+type _S3Api = S3Api
+"""A dataclass evaluates the types of its fields, which would trigger the lazy import."""
+
+
 @dataclass(frozen=True, kw_only=True)
 class Protocols:
     """
@@ -67,7 +71,7 @@ class Protocols:
     transfers: WebSocketTransfers
     site: CallFSSite
     metrics_site: CallFSSite
-    s3_api: "S3Api | None"  # noqa: UP037 - unquoted, it triggers the lazy import
+    s3_api: _S3Api | None
     peer_listener: Factory | None
     sftp_listener: Factory | None
     challenge_listener: Factory | None

@@ -34,12 +34,16 @@ STOP_CHECK_SECONDS = 1.0
 """During shutdown, a transfer that makes no progress for this long is considered idle."""
 
 
+type _Connection = TransferConnection
+"""A dataclass evaluates the types of its fields, which would trigger the lazy import."""
+
+
 @dataclass(eq=False)
 class _ActiveTransfer:
     """An active transfer, with its progress at the last check."""
 
     transfer: UploadTransfer | DownloadTransfer
-    connection: TransferConnection
+    connection: _Connection
     request_id: str
     principal: Principal
     last_progress: object = None
