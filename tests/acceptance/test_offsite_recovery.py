@@ -4,6 +4,7 @@ import json
 import os
 import random
 import shlex
+import shutil
 import signal
 import threading
 from contextlib import ExitStack, closing
@@ -99,6 +100,31 @@ def store_small_files_apart(site):
 
 def largest_pack(provider):
     return max(provider.directory.glob("data/*/*"), key=os.path.getsize)
+
+
+@both_versions
+def test_damaged_snapshot_files_are_named_and_skipped(site, provider, new_node):
+    older = [site.back_up("--keep=9")["snapshot"] for _ in range(2)]
+    put(site.node, "/newest", b"new")
+    site.back_up("--keep=9")
+    emptied, changed = (next(provider.directory.glob(f"snapshots/{each}*")) for each in older)
+    emptied.write_bytes(b"")
+    changed.write_bytes(changed.read_bytes()[::-1])
+    remedies = [f"delete the file snapshots/{each.name} from the repository" for each in (emptied, changed)]
+
+    output = run("restore", site, new_node(), "--to", out := site.node.folder / "out")
+    assert ([each in output for each in remedies], "message_type" in output) == ([True, True], False)
+    assert (out / "newest").read_bytes() == b"new"
+
+    shutil.rmtree(site.backups / ".offsite-cache")  # it has intact copies
+    output = run("backup", site, site.node, "--keep=1", status=1)
+    assert (len(ids(site)), "message_type" in output) == (2, False)
+    assert site.finding()["code"] == "offsite_damaged"
+    assert all(each in output and each in site.finding()["text"] for each in remedies)
+
+    emptied.unlink()
+    changed.unlink()
+    assert (site.back_up("--keep=1")["ok"], site.finding()["alarm"], len(ids(site))) == (True, None, 1)
 
 
 @follows_advice("callfs.jobs.health.second_copy", "the server to keep")

@@ -5,7 +5,9 @@ Its exit status and its last line are the same for damage as for a refused downl
 of its own: a mismatch or a missing file.
 """
 
+import json
 import re
+from contextlib import suppress
 
 _MISSING = r"does(n't| not) exist|no such file|(?<![\w:./])404(?![\w.,/])|Not ?Found"
 _NO_REPOSITORY = re.compile(
@@ -25,6 +27,15 @@ _REQUEST = re.compile(r"^(\w+)\(<?(\w+).*\) (?:returned error, retrying after \S
 """A failed request, with its method, the kind of file, and the cause. A later attempt may have succeeded."""
 _SKIPPED = re.compile(r"^ignoring error for \S+ (.*)", re.MULTILINE)
 _ATTRIBUTES = re.compile(r"chown|chmod|utimes|xattr|timestamp", re.IGNORECASE)
+_SNAPSHOT_FILE = re.compile(r"<snapshot/([0-9a-f]+)>")
+
+
+def as_text(errors: str) -> str:
+    """Replace the JSON object in which a newer restic reports its final error with the message."""
+    earlier, _, last = errors.rstrip("\n").rpartition("\n")
+    with suppress(ValueError, TypeError, KeyError):
+        return f"{earlier}\n{json.loads(last)['message']}\n"
+    return errors
 
 
 def lacks_repository(errors: str) -> bool:
@@ -59,8 +70,17 @@ def cannot_unlock(errors: str) -> bool:
 
 def shows_damage(errors: str) -> bool:
     """Return whether a command has found a mismatch or a missing file in an existing repository."""
+    return not lacks_repository(errors) and bool(_damage_in(errors))
+
+
+def damaged_snapshots(errors: str) -> tuple[str, ...]:
+    """Return the start of the ID of each snapshot whose own file a command has found to be damaged."""
+    return tuple(start for line in _damage_in(errors) for start in _SNAPSHOT_FILE.findall(line))
+
+
+def _damage_in(errors: str) -> list[str]:
     results = [line for line in _REQUEST.sub("", errors).splitlines() if not re.search(r"\b(locks?|cache)\b", line)]
-    return not lacks_repository(errors) and any(map(_DAMAGE.search, results))
+    return list(filter(_DAMAGE.search, results))
 
 
 def skipped_only_damage(errors: str) -> bool:

@@ -66,7 +66,7 @@ class Restic:
     :raises CommandFailed: restic is not installed, or is too old.
     :ivar inherited: the descriptors that the program keeps open.
     :ivar has_skipped_damage: whether a download has found damage in the repository.
-    :ivar warnings: the messages of the last successful command.
+    :ivar warnings: all that the last successful command wrote to stderr. It may contain secrets.
     """
 
     def __init__(
@@ -198,12 +198,13 @@ class Restic:
                 output, errors = self._watch(process, arguments[0])
             finally:
                 _stop(process)
+        errors = messages.as_text(errors)
         if messages.cannot_unlock(errors):
             raise CommandFailed(_LOCKS_ADVICE)
         if process.returncode:
-            cause = self._summarize(errors) or f"exit status {process.returncode}"
+            cause = self.summarize(errors) or f"exit status {process.returncode}"
             raise ResticFailed(f"'restic {arguments[0]}' failed: {cause}", errors, output)
-        self.warnings = self._summarize(errors)
+        self.warnings = errors
         return output
 
     def _watch(self, process: subprocess.Popen[str], name: str) -> tuple[str, str]:
@@ -220,12 +221,12 @@ class Restic:
                 process.kill()  # after a gentler signal, it would try again
                 raise CommandFailed(_LOCKS_ADVICE)
             if messages.is_hopeless(errors, self._is_probe):
-                raise ResticFailed(f"'restic {name}' failed: {self._summarize(errors)}", errors, output)
+                raise ResticFailed(f"'restic {name}' failed: {self.summarize(errors)}", errors, output)
             if self._deadline is not None and time.monotonic() > self._deadline:
-                cause = self._summarize(errors) or "the connection is slow or down"
+                cause = self.summarize(errors) or "the connection is slow or down"
                 raise CommandFailed(f"'restic {name}' did not finish in time: {cause}")
 
-    def _summarize(self, errors: str) -> str:
+    def summarize(self, errors: str) -> str:
         """Return restic's messages as one short line, without secrets and stack traces."""
         text = errors.partition("\ngithub.com/restic/")[0].partition("Is there a repository at")[0]
         text = "\n".join(dict.fromkeys(re.sub(r"returned error, retrying after \S+", "failed:", text).splitlines()))
