@@ -1,8 +1,11 @@
 """Reports errors, and maps each kind of error to an exit status."""
 
+import codecs
 import errno
+import locale
 import math
 import os
+import re
 import sys
 import threading
 import time
@@ -93,6 +96,9 @@ EXPECTED_ERRORS = (CallFSError, OSError, EOFError, ValueError, UsageFailure, Ski
 """The errors that do not indicate a bug."""
 
 FORCE_HINT = "use --force to overwrite a file"
+
+_UNDECODED = re.compile("[\udc80-\udcff]")
+"""The characters that stand for the bytes of a local name that are not UTF-8."""
 
 _OVERLOAD_GAP_SECONDS = 600.0
 """The time without a busy server after which a long-running command reports the next overload."""
@@ -191,9 +197,20 @@ def format_error(error: Exception) -> str:
 
 def error_line(error: Exception, label: str) -> str:
     """Format an error with the path that it concerns, unless the message already names it."""
-    text = format_error(error)
+    text = format_error(error) + _advice_on_encoding(label)
     is_named = text.startswith((f"{label}:", f"{label} ")) or isinstance(error, USAGE_ERRORS)
     return f"{label}: {text}" if label and not is_named else text
+
+
+def _advice_on_encoding(name: str) -> str:
+    """Explain why a name that looks right in the locale's encoding is invalid, or return nothing."""
+    encoding = locale.getencoding()
+    if not _UNDECODED.search(name) or codecs.lookup(encoding).name in ("utf-8", "ascii"):
+        return ""
+    return (
+        f"; names are read as UTF-8, although the locale uses {encoding}. Convert them with "
+        f"'convmv -f {encoding} -t UTF-8 -r --notest DIRECTORY', and use a UTF-8 locale"
+    )
 
 
 def _how_to_trust() -> str:

@@ -3,7 +3,9 @@
 import errno
 import json
 import os
+import re
 import shutil
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -98,6 +100,33 @@ def test_what_is_left_out_is_not_deleted(run: Run, folder: Path, tree: Path, hom
     assert " 0 deleted" in ran.stdout
     assert ran.stderr == "callfs sync: tree/a: skipped because it is a symlink to a directory\n"
     assert run("cat", f"{home}/t/a/x").stdout == "a/x"
+
+
+@pytest.mark.tools
+@pytest.mark.parametrize("options", [[], ["--two-way"]])
+def test_names_in_a_latin_1_locale(daemon: Daemon, files: Client, tmp_path: Path, home: str, options) -> None:
+    subprocess.run(["localedef", "-i", "de_DE", "-f", "ISO-8859-1", tmp_path / "de_DE.ISO-8859-1"], check=True)
+    environment = {
+        "CALLFS_CLIENT_URL": daemon.origin,
+        "CALLFS_CLIENT_KEY": daemon.keys["alice"],
+        "HOME": str(tmp_path),
+        "LOCPATH": str(tmp_path),
+        "LC_ALL": "de_DE.ISO-8859-1",
+    }
+    if daemon.secure:
+        environment["CALLFS_CLIENT_CA_FILE"] = str(daemon.cert_path)
+    source = create(tmp_path / "source", "caf")
+    (source / "caf").rename(source / os.fsdecode(b"caf\xe9"))
+
+    def sync():
+        return callfs("sync", *options, str(source), f":{home}/t", environment=environment, fresh=True)
+
+    done = sync()
+    assert (done.returncode, "although the locale uses ISO-8859-1" in done.stderr) == (1, True), done.stderr
+    advice = re.search("'(convmv .*) DIRECTORY'", done.stderr)[1]
+    subprocess.run([*advice.split(), source], check=True, capture_output=True)
+    assert sync().returncode == 0
+    assert files.exists(f"{home}/t/caf\xe9")
 
 
 def test_names_that_are_not_utf8(run: Run, tree: Path, home: str) -> None:
