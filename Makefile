@@ -42,7 +42,7 @@ SYSTEM  := --tier system $(if $(HALF),--half=$(HALF))
 check: $(VENV)/.test-installed ## lint, bandit and types
 	@$(MAKE) --no-print-directory -j2 types lint bandit
 
-test: $(VENV)/.test-installed ## lint, types and the core tests; needs no root privileges and only Python
+test: $(VENV)/.test-installed ## lint, types and the core tests; needs no root privileges, only Python and a compiler
 	@$(BIN)/python etc/dev/timed 'make test' $(MAKE) --no-print-directory test-core
 
 test-core:
@@ -128,8 +128,10 @@ servers:
 	  curl git ngtcp2-client:gtlsclient litmus cadaver rclone restic s3cmd rsync sqlite3 jq openssl $(ISAL) $(FONTS) \
 	  exfatprogs:mkfs.exfat exfat-fuse:mount.exfat-fuse xfsprogs:mkfs.xfs btrfs-progs:mkfs.btrfs e2fsprogs:mkfs.ext4 iproute2:ip \
 	  openssh-client:sftp openssh-server:sshd lftp putty-tools:psftp procps:pgrep \
+	  'locales:/usr/share/i18n/locales/de_DE' convmv \
 	  sshfs davfs2:mount.davfs vim tini zsh fish man-db:man pebble systemd:systemd-analyze
 	@etc/dev/require-promtool
+	@etc/dev/require-client-python $(VENV) || echo "The tests of the light wheel will fail without it." >&2
 	@etc/dev/require-rclone $(VENV) || echo "The tests of the former bisync recipe will fail without it." >&2
 	@etc/dev/require-restic $(VENV) || echo "Some tests of off-site backups will fail without it." >&2
 
@@ -322,10 +324,12 @@ lint-workflows: ## check the GitHub workflows; installs actionlint with micromam
 clean: ## remove generated files, but keep the development data in .dev
 	rm -rf .venv .venv-* build dist *.egg-info docs/_build .pytest_cache .mypy_cache .ruff_cache .hypothesis
 
+IS_SUPPORTED := -c 'import sys; sys.exit(sys.version_info < tuple(map(int, "$(PYTHON_VERSION)".split("."))))'
+
 $(VENV)/bin/python:
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
-	  || { echo "CallFS needs Python 3.11 or newer; '$(PYTHON)' is older. Try: make PYTHON=python3.11"; exit 1; }
-	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || etc/dev/apt-install python3-venv
+	@$(PYTHON) $(IS_SUPPORTED) || { echo "CallFS needs Python $(PYTHON_VERSION), but '$(PYTHON)' is older or missing." \
+	  "Install it, or name it with: make PYTHON=/path/to/python" >&2; exit 1; }
+	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || etc/dev/apt-install python$(PYTHON_VERSION)-venv
 	$(PYTHON) -m venv $(VENV)
 
 LOCK := debian/requirements.txt
@@ -347,6 +351,10 @@ lock: $(BIN)/uv ## update the locked dependencies from setup.cfg: [UPGRADE=all] 
 # pip cannot mix requirements with and without hashes. The locked dependencies are therefore installed first, and
 # constraints without hashes keep the later installations from replacing them.
 $(VENV)/constraints.txt: $(LOCK) | $(VENV)/bin/python
+	@$(BIN)/python $(IS_SUPPORTED) || { echo "$(VENV) has a Python before $(PYTHON_VERSION). Run: make clean" >&2; exit 1; }
+	@etc/dev/require gcc:$$(set -- $${CC:-gcc}; echo $$1) libc6-dev:/usr/include/stdio.h \
+	  python$(PYTHON_VERSION)-dev:$$($(BIN)/python -c 'import sysconfig; print(sysconfig.get_path("include"))')/Python.h \
+	  || { echo "CallFS needs a C compiler and Python's headers, because zfec has no wheel." >&2; exit 1; }
 	@echo "Installing the dependencies into $(VENV). This takes a minute or two."
 	$(BIN)/pip install --quiet --no-compile --no-deps --require-hashes -r $(LOCK)
 	@sed -n '/^[a-z]/s/ \\$$//p' $(LOCK) >$@

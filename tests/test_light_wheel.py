@@ -5,10 +5,10 @@ import shlex
 import shutil
 import subprocess
 import sys
-import venv
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from importlib.metadata import distribution
+from pathlib import Path
 
 import click
 import pytest
@@ -28,7 +28,9 @@ from tests.support.receivers import HttpReceiver
 from tests.support.ssh_keys import private_text, public_line
 from tests.test_packaging import NOT_SOURCE, SOURCE, build
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.tools]
+
+PYTHONS = {"oldest": Path(sys.prefix, "client-python/bin/python"), "current": Path(sys.executable)}
 
 SESSION = """
 0 login | 127.0.0.1
@@ -129,9 +131,10 @@ for request in sys.stdin:
 class Installation:
     """A virtual environment without pip, whose directory is also the home and the working directory."""
 
-    def __init__(self, directory):
+    def __init__(self, directory, python=PYTHONS["current"]):
+        assert python.exists(), f"{python} is missing: run 'etc/dev/require-client-python {sys.prefix}'"
         self.directory = directory
-        venv.create(directory, symlinks=True)
+        subprocess.run([python.resolve(), "-m", "venv", "--without-pip", directory], check=True)
         (self.packages,) = directory.glob("lib/*/site-packages")
         for name in {each.parts[0] for each in distribution("click").files}:
             shutil.copytree(distribution("click").locate_file(name), self.packages / name)
@@ -181,9 +184,11 @@ def wheels(tmp_path_factory):
     return full, derive(full)
 
 
-@pytest.fixture(scope="module")
-def light(wheels):
-    light = Installation(wheels[0].parent)
+@pytest.fixture(scope="module", params=PYTHONS)
+def light(request, wheels, tmp_path_factory):
+    light = Installation(tmp_path_factory.mktemp("installation"), PYTHONS[request.param])
+    for wheel in wheels:
+        shutil.copy(wheel, light.directory)
     status, output = light.shell(block("install", "+client").strip())
     assert status == 0, output
     (light.directory / "config.yaml").write_text("owner: an application, not a node\n")
@@ -330,6 +335,11 @@ def test_the_full_wheel_replaces_the_light_one(wheels, tmp_path):
         0,
         "True\n",
     )
+
+
+def test_the_full_wheel_is_refused_on_the_oldest_python(wheels, tmp_path):
+    status, output = Installation(tmp_path, PYTHONS["oldest"]).shell(f"pip install --no-deps {wheels[0]}")
+    assert (status, ">=3.15" in output) == (1, True), output
 
 
 def test_ssh_keys_are_parsed_alike_without_cryptography():

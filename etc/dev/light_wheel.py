@@ -1,6 +1,8 @@
 """
 Derive the light wheel from the full one: the same name and files, but only click as a requirement.
 
+It also allows Python 3.14, on which only the modules of the clients run; see ``tests/test_light_modules.py``.
+
 Its version ends in ``+client``. pip therefore replaces either wheel by the other, and never holds both.
 """
 
@@ -13,6 +15,7 @@ from base64 import urlsafe_b64encode
 from pathlib import Path
 from zipfile import ZipFile
 
+PYTHON = ">=3.14"
 DEPENDENCY = re.compile(r"(Requires-Dist|Provides-Extra):")
 KEPT = re.compile(r"Requires-Dist: click[ <>=][^;]*|Requires-Dist: .*extra == .fsspec.|Provides-Extra: fsspec")
 
@@ -20,7 +23,8 @@ KEPT = re.compile(r"Requires-Dist: click[ <>=][^;]*|Requires-Dist: .*extra == .f
 def light_metadata(text: str) -> str:
     head, _, description = text.partition("\n\n")
     lines = [line for line in head.split("\n") if not DEPENDENCY.match(line) or KEPT.fullmatch(line)]
-    return re.sub(r"(?m)^Version: .*", r"\g<0>+client", "\n".join(lines)) + "\n\n" + description
+    head = re.sub(r"(?m)^Requires-Python: .*", f"Requires-Python: {PYTHON}", "\n".join(lines))
+    return re.sub(r"(?m)^Version: .*", r"\g<0>+client", head) + "\n\n" + description
 
 
 def derive(wheel: Path) -> Path:
