@@ -58,7 +58,7 @@ def makeService(options: Options) -> IService:
     observer = _log_observer(options)
     try:
         node = TwistdNode(loaded, reactor, observer=observer, reload=read, fork_server=fork_server)
-    except StartupError as error:
+    except (StartupError, OSError) as error:
         sys.stderr.write(f"{error}\n")
         raise SystemExit(1) from None
     node.pid_file = twistd.get("pidfile")

@@ -184,6 +184,40 @@ GUARD_VALUES = {
 }
 """The other parameters and fields that protect something, by module."""
 
+IGNORE_FILE_ERRORS = {
+    "it only guesses what an argument means": (
+        "cli.backups.divergence",
+        "cli.backups.from_repository",
+        "cli.completers",
+        "cli.files.change",
+        "cli.files.transfer",
+        "cli.setup.offsite",
+        "cli.two_way.notifier",
+    ),
+    "an inaccessible copy is as useless as a missing one, and another is used or the loss is reported": (
+        "backends.localfs.layout",
+        "cli.encryption.rewriting",
+        "cli.setup.backups",
+        "jobs.health.failed_backup",
+        "offline.backup.cluster",
+        "offline.backup.node",
+        "offline.backup.space",
+        "offline.backup.verify",
+        "offline.blob_tree",
+        "offline.offsite.repository",
+    ),
+    "the error is reported elsewhere": ("jobs.health.machine", "runtime.portable.windows_os"),
+    "the answer only selects advice, or an optional step": (
+        "cli.setup.logins",
+        "daemon.foreign_files",
+        "quick_healthcheck",
+        "runtime.disk_check",
+        "runtime.mounts",
+        "runtime.pinned_modules",
+    ),
+}
+"""The modules that may use the tests of ``os.path``, which answer false after any error, by reason."""
+
 IMPURE_MODULES = {
     "twisted",
     "time",
@@ -340,6 +374,19 @@ def test_few_modules_know_the_upgrade_level() -> None:
         and re.search(r"\.supports\(|(?<![\w.])require\(.*Feature", path.read_text())
     }
     assert asking == {module for modules in KNOW_THE_UPGRADE_LEVEL.values() for module in modules}
+
+
+def test_an_error_is_not_taken_for_a_missing_file() -> None:
+    """The standard library's tests hide every error. Those of ``callfs.runtime.file_status`` do not."""
+    sources = {module.removeprefix("callfs."): path.read_text() for module, path in MODULES.items()}
+
+    def using(pattern):
+        return {module for module, text in sources.items() if re.search(pattern, text)}
+
+    methods = "exists|is_dir|is_file|is_symlink|is_socket"
+    assert using(rf"(?<!entry)(?<!restic)\.({methods})\(\)|Path\.({methods})") == set()
+    allowed = {module for modules in IGNORE_FILE_ERRORS.values() for module in modules}
+    assert using(r"os\.path\.(l?exists|isdir|isfile|islink)|from os\.path import") == allowed
 
 
 def test_pure_modules_do_no_io() -> None:

@@ -251,12 +251,12 @@ class LazyGroup(click.Group):
         return answer(self)
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Run the command, and report an error if its output cannot be written because the disk is full."""
+        """Run the command, and report an error on a file, or a full disk under its output, without a traceback."""
         try:
             return super().invoke(ctx)
         except OSError as error:
-            # Click handles broken pipes, and each command handles errors on the files that it opens.
-            if error.errno not in (errno.ENOSPC, errno.EDQUOT) or error.filename is not None:
+            # Click handles broken pipes.
+            if error.filename is None and error.errno not in (errno.ENOSPC, errno.EDQUOT):
                 raise
             click.echo(f"callfs: {os_error_text(error)}", err=True)
             _discard_unwritable_output()

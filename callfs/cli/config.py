@@ -21,6 +21,7 @@ from callfs.jobs.notifications.delivery import check_urls
 from callfs.runtime.cores import usable_cores
 from callfs.runtime.disk_check import require_disk
 from callfs.runtime.durable_files import sync_directory
+from callfs.runtime.file_status import lexists
 from callfs.runtime.memory import usable_memory
 from callfs.runtime.quantities import text_from_bytes
 
@@ -167,7 +168,7 @@ def write_new(target: Path, content: str, mode: int = 0o600) -> None:
 
 
 def _refuse_existing(path: Path) -> None:
-    if os.path.lexists(path):
+    if lexists(path):
         raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST))
 
 

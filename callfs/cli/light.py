@@ -10,6 +10,7 @@ from pathlib import Path
 import click
 
 import callfs
+from callfs.runtime.file_status import exists
 
 
 class ServerMissing(click.ClickException):
@@ -27,7 +28,7 @@ def is_light_wheel() -> bool:
     """Return whether the light wheel has installed this program."""
     # The wheels differ only in their metadata. Trying imports would accept an application's own, unsuitable
     # versions of the libraries, and importlib.metadata would slow down every command.
-    return (Path(callfs.__file__).parents[1] / f"callfs-{callfs.__version__}+client.dist-info").exists()
+    return exists(Path(callfs.__file__).parents[1] / f"callfs-{callfs.__version__}+client.dist-info")
 
 
 def require_server(subject: str, hint: str = "") -> None:
@@ -42,5 +43,6 @@ def require_server(subject: str, hint: str = "") -> None:
     if not has_server():
         raise ServerMissing(
             f"{subject} needs the server's libraries, but only the client is installed. Run it on the server, or "
-            f"install the full wheel: pip install ./callfs-{callfs.__version__}-py3-none-any.whl\n{hint}".rstrip()
+            "install the full wheel, which needs Python 3.15: "
+            f"pip install ./callfs-{callfs.__version__}-py3-none-any.whl\n{hint}".rstrip()
         )

@@ -27,6 +27,7 @@ from callfs.config.loader import check_short_names
 from callfs.config.schema import BUCKET, Config
 from callfs.config.sources import Origin
 from callfs.runtime.disk_check import require_disk
+from callfs.runtime.file_status import exists, is_directory
 from callfs.runtime.tls_client import client_context
 lazy from callfs.cli.files.common import printable
 lazy from callfs.cli.files.failures import report_failures
@@ -138,7 +139,7 @@ def _set_buckets(buckets: tuple[str, ...]) -> None:
 def _create_configuration(path: Path) -> None:
     """Create the directory and its configuration, unless they exist."""
     folder = path.parent
-    if path.exists():
+    if exists(path):
         return
     with exit_if_invalid():
         check_short_names(os.environ, Path.cwd())
@@ -192,9 +193,9 @@ def _choose_s3_address(config: Config, is_configured: bool) -> str:
 def _check_empty(folder: Path) -> None:
     """Exit if a directory without a configuration has entries and is not that of an earlier node."""
     data = folder / "data"
-    ignored = {"lost+found", "data"} if data.is_dir() and not os.listdir(data) else {"lost+found"}
+    ignored = {"lost+found", "data"} if is_directory(data) and not os.listdir(data) else {"lost+found"}
     names = {name for name in os.listdir(folder) if not name.startswith(TEMPORARY_PREFIX)}
-    if names - ignored and not (data / "callfs.sqlite3").exists():
+    if names - ignored and not exists(data / "callfs.sqlite3"):
         click.echo(
             f"callfs serve: {folder} is not empty and has no config.yaml. CallFS stores files in its own layout "
             "and cannot serve existing ones in place. Start it in a new directory, and import a copy of them:\n\n"

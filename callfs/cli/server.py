@@ -63,7 +63,7 @@ def run_server(
             failpoint=failpoint,
             fork_server=fork_server,
         )
-    except StartupError as error:
+    except (StartupError, OSError) as error:
         click.echo(f"callfs server: {error}", err=True)
         return FAILURE_STATUS
     reactor.addSystemEventTrigger("before", "shutdown", service.stopService)

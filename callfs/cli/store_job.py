@@ -121,8 +121,9 @@ async def _run_job(
     command: str, reactor: Any, config: Config, job: Job, read_only: bool, needs_store: bool
 ) -> None:
     pool = ResilientThreadPool(_THREADS, "callfs-metadata")
-    store = tool_store(config, reactor, pool, read_only=read_only)
+    store = None
     try:
+        store = tool_store(config, reactor, pool, read_only=read_only)
         pool.start()
         for path in () if read_only else config.data_paths():
             require_disk(path)
@@ -137,7 +138,8 @@ async def _run_job(
         record_error(format_error(error))
         sys.exit(status_for(error))
     finally:
-        await store.close()
+        if store is not None:
+            await store.close()
         pool.stop()
 
 

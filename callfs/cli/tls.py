@@ -18,6 +18,7 @@ from callfs.runtime.certificates import (
     self_signed_certificate,
 )
 from callfs.runtime.disk_check import require_disk
+from callfs.runtime.file_status import exists
 
 
 def self_signed_pair(names: Sequence[str], days: int) -> tuple[str, str]:
@@ -36,7 +37,7 @@ def _share_with_daemon(key_file: Path) -> None:
     If running as root, give the key the owner and mode of the adjacent configuration, so the daemon can read it.
     """
     config_file = key_file.with_name("config.yaml")
-    if os.geteuid() == 0 and config_file.exists():
+    if os.geteuid() == 0 and exists(config_file):
         config_stat = config_file.stat()
         os.chown(key_file, config_stat.st_uid, config_stat.st_gid)
         key_file.chmod(config_stat.st_mode & 0o640)
@@ -82,7 +83,7 @@ def self_signed(directory: Path, names: tuple[str, ...], days: int) -> None:
     try:
         require_disk(directory)
         directory.mkdir(parents=True, exist_ok=True)
-        if cert_file.exists():
+        if exists(cert_file):
             raise FileExistsError(0, "", str(cert_file))
         write_new(key_file, key)
         _share_with_daemon(key_file)

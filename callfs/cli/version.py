@@ -20,6 +20,7 @@ import click
 import callfs
 from callfs.cli.build_stamp import Build, read_build
 from callfs.cli.light import has_server, is_light_wheel
+from callfs.runtime.file_status import exists
 
 TREE_MARK = "callfs.cdx.json"
 """The file that only the directory of a self-contained file has."""
@@ -122,15 +123,15 @@ def inspect_software() -> Software:
 def _installation() -> tuple[str, Path]:
     prefix, parent = Path(sys.prefix).resolve(), Path(callfs.__file__).resolve().parents[1]
     if parent.is_relative_to(prefix):
-        if (prefix / TREE_MARK).exists():
+        if exists(prefix / TREE_MARK):
             return "self-contained", prefix
         if prefix == Path("/usr/lib/callfs"):
             return "debian", prefix
-        if prefix == Path("/opt/callfs") and (prefix / "bin/entrypoint").exists():
+        if prefix == Path("/opt/callfs") and exists(prefix / "bin/entrypoint"):
             return "container", prefix
     if is_light_wheel():
         return "light-wheel", parent
-    return "source" if (parent / "setup.cfg").exists() else "wheel", parent
+    return "source" if exists(parent / "setup.cfg") else "wheel", parent
 
 
 def _sqlite() -> Library:

@@ -47,6 +47,7 @@ from callfs.client.readers import DIRECTORY, EXPLICIT, KEEP, LOCAL, PRIVATE, SOU
 from callfs.client.servers import DEFAULT_NAME, NAME, Server, find_login
 from callfs.client.tree_copies import TreeCopy
 from callfs.client.values import Entry
+from callfs.runtime.file_status import exists, is_directory
 from callfs.runtime.portable import WINDOWS, checked_path, local_os
 
 Info = dict[str, Any]
@@ -404,7 +405,7 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         """Download files or trees."""
         lpath = stringify_path(lpath)
         lpath = make_path_posix(lpath) if WINDOWS and isinstance(lpath, str) else lpath
-        pairs = self._pair_up(rpath, lpath, os.path.isdir, recursive, maxdepth)
+        pairs = self._pair_up(rpath, lpath, is_directory, recursive, maxdepth)
         planner = Planner(self, self._expand)
         planner.get(*pairs, recursive, maxdepth=maxdepth)
         ancestor = cache(Client.stat)
@@ -626,11 +627,11 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
         self, lpath: str, rpath: str, callback: Any = DEFAULT_CALLBACK, mode: str = "overwrite", **options: Any
     ) -> None:
         """Upload a file. See :meth:`callfs.client.Client.upload`."""
-        if mode == "append" and not os.path.isdir(lpath):  # in a transaction, fsspec would overwrite the file
+        if mode == "append" and not is_directory(lpath):  # in a transaction, fsspec would overwrite the file
             raise NotImplementedError(f"cannot upload {rpath} in mode append; open it in mode ab")
         options = self._defaults | options
         is_closed = is_private_mode(local_os.stat(lpath).st_mode) and "private" not in options
-        if os.path.isdir(lpath):
+        if is_directory(lpath):
             if is_closed:
                 self._copy_directory(rpath, LOCAL)
             else:
@@ -750,14 +751,14 @@ def _checked_target(requested: Any, target: Any) -> Any:
 
 def _is_alias(target: Any) -> bool:
     """Return whether a local path leads to an entry that its directory lists under another name."""
-    if not _local_key(target) or not os.path.exists(target):
+    if not _local_key(target) or not exists(target):
         return False
     directory, name = os.path.split(os.path.abspath(target))
     return name not in os.listdir(directory)
 
 
 def _is_short_alias_of_directory(target: Any) -> bool:
-    if not _local_key(target) or not os.path.isdir(target):
+    if not _local_key(target) or not is_directory(target):
         return False
     directory, name = os.path.split(os.path.abspath(target))
     return "~" in name and name.casefold() not in map(str.casefold, os.listdir(directory))

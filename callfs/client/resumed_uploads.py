@@ -26,6 +26,7 @@ from callfs.client.errors import (
 )
 from callfs.client.retries import GATEWAY_STATUSES, Retries
 from callfs.client.values import READERS_HEADER, Stored
+from callfs.runtime.file_status import exists
 from callfs.runtime.portable import local_os, lock, user_directory
 
 MIN_RESUMABLE_BYTES = 32 * 1024 * 1024
@@ -206,7 +207,7 @@ def _open_state(key_parts: tuple[str, ...]) -> Iterator[_UploadState]:
     try:
         local_os.makedirs(directory, 0o700, exist_ok=True)
         _delete_expired(directory)
-        is_new = not path.exists()
+        is_new = not exists(path)
         descriptor = local_os.open(path, os.O_RDWR | os.O_CREAT | local_os.O_CLOEXEC, 0o600)
         lock(descriptor)
         is_locked = True

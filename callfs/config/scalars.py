@@ -14,6 +14,7 @@ from callfs.config.addresses import base_url, is_listen_address, parse_host_port
 from callfs.config.secret import MIN_SECRET_LENGTH, Secret
 from callfs.config.sources import Origin, RawText
 from callfs.config.types import ListOf, ValueType
+from callfs.runtime.file_status import exists
 from callfs.runtime.quantities import (
     bytes_from_text,
     doubt_about_duration,
@@ -297,7 +298,7 @@ class FilePath(ValueType):
 
     def check(self, key: str, value: object, origin: Origin) -> Path:
         text = self._text.check(key, value, origin)
-        if text.startswith(("~", "$")) and (origin.base / Path(text).parts[0]).exists():
+        if text.startswith(("~", "$")) and exists(origin.base / Path(text).parts[0]):
             # Earlier versions treated these characters literally and may have created this directory, which then
             # holds data.
             return origin.base / text

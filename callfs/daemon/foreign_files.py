@@ -22,6 +22,7 @@ from callfs.errors import CallFSError, StartupError
 from callfs.fs.thumbnails.cache import FILE_NAME as THUMBNAIL_CACHE
 from callfs.ids import is_blob_id
 from callfs.metadata.export_format import FORMAT
+from callfs.runtime.file_status import exists, is_directory
 
 _OWN_DIRECTORIES = ("blobs", "sums", "staging", "aside", "uploads", "held", "held.new")
 _OWN_FILES = ("lock", "adopt", "scrubbed", "scrubbed.new", "witness", "witness.new", "identity.json.new")
@@ -39,9 +40,9 @@ def refuse_reserved_names(root: Path) -> None:
 
     :raises StartupError: it would.
     """
-    if os.path.exists(root / "identity.json"):
+    if exists(root / "identity.json"):
         return
-    names = [name for name in _OWN_DIRECTORIES if not os.path.isdir(root / name)]
+    names = [name for name in _OWN_DIRECTORIES if not is_directory(root / name)]
     for name in names if _is_own_lock(root / "lock") else (*names, *_OWN_FILES):
         if os.access(root / name, os.R_OK):
             raise StartupError(

@@ -19,6 +19,7 @@ from callfs.config.schema import Config
 from callfs.ids import TokenBytes
 from callfs.runtime.clock import NodeClock
 from callfs.runtime.cores import usable_cores
+from callfs.runtime.file_status import is_socket, is_symlink
 from callfs.runtime.memory import usable_memory
 from callfs.runtime.threads import ResilientThreadPool
 
@@ -142,7 +143,7 @@ def remove_stale_socket(path: str) -> None:
     """
     socket_file, lock = Path(path), Path(f"{path}.lock")
     try:
-        if socket_file.is_socket():
+        if is_socket(socket_file):
             with socket.socket(socket.AF_UNIX) as probe:
                 probe.setblocking(False)
                 probe.connect(path)
@@ -151,5 +152,5 @@ def remove_stale_socket(path: str) -> None:
         socket_file.unlink(missing_ok=True)
     except OSError:
         return  # The listener is busy or the directory is inaccessible, so rely on the lock file.
-    if lock.is_symlink():
+    if is_symlink(lock):
         lock.unlink(missing_ok=True)

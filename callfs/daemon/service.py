@@ -160,6 +160,8 @@ class NodeService(Service):
             self._fail("CallFS can't start: {reason}", reason=str(error))
             if isinstance(error, RootInUse):
                 self._failure_text = ""  # another daemon or a maintenance command has the node
+        except OSError as error:
+            self._fail("CallFS can't start: {reason}", reason=str(error))
         except Exception:
             self._log.failure("CallFS can't start", event="start_failed")
             self._fail("CallFS can't start; the cause is in the log above")

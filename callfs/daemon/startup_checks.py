@@ -21,6 +21,7 @@ from callfs.metadata.go_server import GoServerDatabase
 from callfs.metadata.interfaces import WrongStore
 from callfs.model import S3Placement
 from callfs.runtime.deferreds import returns_deferred, with_timeout
+from callfs.runtime.file_status import exists, is_file
 from callfs.runtime.mounts import missing_mount
 
 _PAGE_SIZE = 1000
@@ -110,7 +111,7 @@ class IdentityChecks:
 
     def _refuse_unmounted_disk(self) -> None:
         metadata = self._config.metadata_path
-        if metadata is not None and (metadata.is_file() or _has_files(metadata)):
+        if metadata is not None and (is_file(metadata) or _has_files(metadata)):
             return
         mount_point = self._missing_mount(self._config.data_paths())
         if mount_point is not None:
@@ -144,7 +145,7 @@ class IdentityChecks:
     async def _adopt_if_requested(self, disk: LocalDisk) -> None:
         """Complete a ``callfs fsck --adopt-root`` that ran before this node could reach the metadata."""
         root, store = disk.root, self._node.store
-        if not root.adoption_marker.exists():
+        if not exists(root.adoption_marker):
             return
         if not root.has_blobs():
             await store.apply(
@@ -214,4 +215,4 @@ def _s3_timeout() -> PeerUnavailable:
 
 
 def _has_files(directory: Path) -> bool:
-    return directory.exists() and any(directory.iterdir())
+    return exists(directory) and any(directory.iterdir())

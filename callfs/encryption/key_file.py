@@ -12,6 +12,7 @@ from callfs.config.encodings import UnknownEncoding, encode_like, to_utf8
 from callfs.encryption.keys import MAX_KEY_NUMBER, SECRET_BYTES, Key, Keyring
 from callfs.errors import KeysUnusable
 from callfs.runtime.durable_files import replace_durably
+from callfs.runtime.file_status import exists, lexists
 
 _MAX_BYTES = 64 * 1024
 _HEADER = "# CallFS encryption keys. Keep a copy elsewhere, and never change or remove a line.\n"
@@ -50,9 +51,9 @@ def add_key(path: Path, token_bytes: Callable[[int], bytes]) -> Key:
 
 
 def _add_key(path: Path, secret: bytes) -> Key:
-    if os.path.lexists(temporary := path.with_name(f"{path.name}.new")):
+    if lexists(temporary := path.with_name(f"{path.name}.new")):
         raise KeysUnusable(f"{temporary} is in the way of a temporary file; move it elsewhere")
-    old = _read(path) if path.exists() else b""
+    old = _read(path) if exists(path) else b""
     text = _text(path, old) or _HEADER
     key = Key(max((each.number for each in _parse(path, text)), default=0) + 1, secret)
     if key.number > MAX_KEY_NUMBER:

@@ -19,6 +19,7 @@ from callfs.encryption.messages import plaintext_size
 from callfs.ids import is_blob_id, with_key_number
 from callfs.model import BlobRef, Shard, encrypted_size
 from callfs.runtime.file_owner import copy_owner, is_readable_by_owner
+from callfs.runtime.file_status import exists, lexists
 from callfs.runtime.written_file import WrittenFile
 
 _COPY_SUFFIX = ".copy"
@@ -127,8 +128,11 @@ class BlobTree:
     def describe_loss(self, blob_id: str) -> str:
         """Describe a blob that is not intact, including the location of any damaged content."""
         for path in (self.path(blob_id), self.path(blob_id).with_suffix(_DAMAGED_SUFFIX)):
-            if os.path.lexists(path):
-                return f"damaged ({path})"
+            try:
+                if lexists(path):
+                    return f"damaged ({path})"
+            except OSError as error:
+                return f"unreadable ({path}: {error.strerror})"
         return "missing"
 
     def add_verified(self, blob: BlobRef | Digest, sources: Iterable[Path]) -> Path | None:
@@ -157,7 +161,7 @@ class BlobTree:
         :raises OSError: the blob cannot be written.
         """
         target = self.location(blob_id) + (_DAMAGED_SUFFIX if damaged else "")
-        if not os.path.lexists(target):
+        if not lexists(target):
             for source in filter(os.path.isfile, sources):
                 if not damaged and self.link(blob_id, source):
                     return
@@ -186,7 +190,7 @@ class BlobTree:
 
     def move_from(self, other: BlobTree, blob_id: str) -> bool:
         """Move a verified blob here from another tree on the same disk, and return whether that tree had it."""
-        if not other.path(blob_id).exists():
+        if not exists(other.path(blob_id)):
             return False
         self._make_directory(blob_id)
         other.path(blob_id).rename(self.path(blob_id))

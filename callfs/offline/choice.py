@@ -20,6 +20,7 @@ from callfs.offline.generation import (
 )
 from callfs.offline.lines import Choice, choose, is_diverged, newest_of_owner
 from callfs.offline.reporting import SILENT, Reporter
+from callfs.runtime.file_status import is_file
 from callfs.storage.findings import time_text
 
 
@@ -43,7 +44,7 @@ def select_backup(
     :raises NoBackup: there is no backup, one that may be the newest cannot be read, or the backups that qualify
         are of several metadata stores or of two copies of which neither prevails.
     """
-    if (directory / MANIFEST).is_file():
+    if is_file(directory / MANIFEST):
         return directory
     newest = _newest(directory, instance_id, now, store_id)
     backups = backups_of(directory, read_manifest(newest).store_id)

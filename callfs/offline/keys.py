@@ -23,6 +23,7 @@ from callfs.offline.blob_tree import BlobTree
 from callfs.offline.generation import BLOBS, MANIFEST, NoBackup, read_identity, read_manifest
 from callfs.offline.reporting import Reporter
 from callfs.paths import ROOT
+from callfs.runtime.file_status import exists
 
 
 class LazyKeyring(Keyring):
@@ -99,7 +100,7 @@ def confirm_backup(keys: Keyring | None, generation: Path) -> BackupKeys:
 def confirm_directory(keys: Keyring, directory: Path | None) -> Fingerprints:
     """Confirm and return the keys that a data directory or a backup records, if it has a readable record."""
     with suppress(NoBackup):
-        if directory is not None and os.path.exists(directory / MANIFEST):
+        if directory is not None and exists(directory / MANIFEST):
             confirm_backup(keys, directory)
             return read_manifest(directory).fingerprints
         if directory is not None:

@@ -37,6 +37,7 @@ from callfs.errors import StartupError
 from callfs.metadata.sqlite.errors import is_damaged
 from callfs.metadata.sqlite.file_lock import FileLock
 from callfs.runtime.durable_files import make_directory, replace_durably, sync_path
+from callfs.runtime.file_status import exists, matching
 
 
 class SavedMetadata:
@@ -60,12 +61,12 @@ class SavedMetadata:
     @property
     def is_saved(self) -> bool:
         """Whether the copy is complete, and no node has become ready since it was made."""
-        return os.path.exists(self._saved)
+        return exists(self._saved)
 
     @property
     def is_restoring(self) -> bool:
         """Whether :meth:`restore` has begun, and :meth:`discard` has not followed."""
-        return os.path.exists(self._restoring)
+        return exists(self._restoring)
 
     @property
     def size(self) -> int:
@@ -77,7 +78,7 @@ class SavedMetadata:
         return total
 
     def _originals(self) -> list[Path]:
-        return [each for each in (self.database, self._log, self._identity) if each is not None and each.exists()]
+        return [each for each in (self.database, self._log, self._identity) if each is not None and exists(each)]
 
     def _copy_of(self, original: Path) -> Path:
         return self.directory / f"{original.name}.copy"
@@ -86,7 +87,7 @@ class SavedMetadata:
         """Return the versions of the database and of the data directory, or ``None`` if either is damaged."""
         # This changes no file, and needs no free space: without locks, SQLite keeps the log's index in memory.
         target = f"file:{quote(str(self.database))}?mode=ro&"
-        has_log = self._log.exists() and self._log.stat().st_size > 0
+        has_log = exists(self._log) and self._log.stat().st_size > 0
         try:
             with closing(sqlite3.connect(target + ("vfs=unix-none" if has_log else "immutable=1"), uri=True)) as db:
                 db.execute("PRAGMA locking_mode = EXCLUSIVE")
@@ -96,7 +97,7 @@ class SavedMetadata:
                 return None
             raise OSError(f"can't read the database {self.database}: {error}") from error
         layout = ENCRYPTED_VERSION  # the previous program can reach this version too, by enabling encryption
-        if self._identity is not None and self._identity.exists():
+        if self._identity is not None and exists(self._identity):
             try:
                 layout = max(layout, json.loads(self._identity.read_bytes())["version"])
             except ValueError, KeyError, TypeError:
@@ -105,7 +106,7 @@ class SavedMetadata:
 
     def _is_format_raised(self) -> bool:
         """Return whether the new version has made the store unusable for the previous one."""
-        return self._opened.exists() and json.loads(self._opened.read_bytes()) != self._format()
+        return exists(self._opened) and json.loads(self._opened.read_bytes()) != self._format()
 
     def save(self) -> None:
         """Replace the copy durably."""
@@ -116,13 +117,13 @@ class SavedMetadata:
         replace_durably(self._saved, b"")
 
     def _update_copies(self) -> None:
-        if not self._log.exists():
+        if not exists(self._log):
             self._copy_of(self._log).write_bytes(b"")  # it will replace the newer log
             sync_path(self._copy_of(self._log))
         filecmp.clear_cache()
         for original in self._originals():
             copy = self._copy_of(original)
-            if not (copy.exists() and filecmp.cmp(original, copy, shallow=False)):
+            if not (exists(copy) and filecmp.cmp(original, copy, shallow=False)):
                 shutil.copy(original, copy)
             sync_path(copy)
         sync_path(self.directory)
@@ -144,31 +145,31 @@ class SavedMetadata:
         """
         if not self.is_restoring:
             if not self._is_format_raised():
-                for copy in self.directory.glob("*.copy"):
+                for copy in matching(self.directory, "*.copy"):
                     copy.unlink()
                 sync_path(self.directory)
             self._saved.rename(self._restoring)
             sync_path(self.directory)
         # The database is missing until the last step, so that no version can start on a mixture of files.
-        if self._copy_of(self.database).exists():
+        if exists(self._copy_of(self.database)):
             self.database.unlink(missing_ok=True)
             self._companion("-shm").unlink(missing_ok=True)
             sync_path(self.database.parent)
-        if self._identity is not None and (copy := self._copy_of(self._identity)).exists():
+        if self._identity is not None and exists(copy := self._copy_of(self._identity)):
             content = copy.read_bytes()
-            if not self._identity.exists() or self._identity.read_bytes() != content:
+            if not exists(self._identity) or self._identity.read_bytes() != content:
                 replace_durably(self._identity, content)  # it may be on another disk
             copy.unlink()
             sync_path(self.directory)
         for original in (self._log, self.database):
-            if (copy := self._copy_of(original)).exists():
+            if exists(copy := self._copy_of(original)):
                 copy.replace(original)
                 sync_path(self.database.parent)
                 sync_path(self.directory)
 
     def discard(self) -> None:
         """Make the copy unusable durably, and then delete it."""
-        if not os.path.exists(self.directory):
+        if not exists(self.directory):
             return
         self._saved.unlink(missing_ok=True)
         self._restoring.unlink(missing_ok=True)

@@ -26,6 +26,7 @@ from callfs.offline.generation import OLDER_BACKUP_HINT, NoBackup
 from callfs.offline.keys import BackupKeys
 from callfs.offline.reporting import CommandFailed
 from callfs.runtime.file_owner import copy_owner
+from callfs.runtime.file_status import exists, matching
 
 PREFIX = "settings-"
 RECOVERY_KEY_BYTES = 32
@@ -100,7 +101,7 @@ def collect_settings(
 
 def _read_existing(directory: Path, names: Iterable[str]) -> Iterator[tuple[str, bytes]]:
     for name in names:
-        if (directory / name).exists():
+        if exists(directory / name):
             yield name, _read(directory / name)
 
 
@@ -180,12 +181,12 @@ class SettingsOrder(NamedTuple):
 
 def has_settings(generation: Path) -> bool:
     """Return whether a backup has settings, under any key."""
-    return any(generation.glob(f"{PREFIX}*"))
+    return any(matching(generation, f"{PREFIX}*"))
 
 
 def settings_digest(generation: Path) -> str | None:
     """Return the SHA-256 of a backup's encrypted settings, if it has any that can be read."""
-    for path in generation.glob(f"{PREFIX}*"):
+    for path in matching(generation, f"{PREFIX}*"):
         with suppress(OSError):
             return hashlib.sha256(path.read_bytes()).hexdigest()
     return None
@@ -199,7 +200,7 @@ def read_settings(generation: Path, keys: Iterable[Key]) -> SavedSettings | None
     """
     for key in keys:
         path = generation / f"{PREFIX}{key.fingerprint}"
-        if not path.exists():
+        if not exists(path):
             continue
         try:
             with files.reader(path.open("rb"), key, _CONTEXT) as file:

@@ -13,6 +13,7 @@ from callfs.metadata.raft.state_files import current_state, read_meta
 from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.offline.reporting import Reporter
 from callfs.raft.types import SnapshotMeta
+from callfs.runtime.file_status import exists
 
 _BUSY_TIMEOUT_SECONDS = 10.0
 
@@ -24,11 +25,11 @@ def move_stale_wal_aside(config: Config, report: Reporter) -> None:
     The log is kept, because it holds the latest changes if the database was merely moved without it.
     """
     database = config.metadata_path
-    if config.metadata_store.type != "sqlite" or database is None or database.exists():
+    if config.metadata_store.type != "sqlite" or database is None or exists(database):
         return
     database.with_name(f"{database.name}-shm").unlink(missing_ok=True)
     log = database.with_name(f"{database.name}-wal")
-    if log.exists() and log.stat().st_size:
+    if exists(log) and log.stat().st_size:
         renamed = log.with_name(f"{log.name}.{time.time_ns()}")
         log.rename(renamed)
         report.warn(f"{log} was left behind by a database that no longer exists. It was renamed to {renamed.name}.")

@@ -40,6 +40,7 @@ Low-level building blocks that the rest of CallFS runs on.
 ``tls_trust.py``          The same CAs for Twisted
 ``tls_client.py``         The TLS contexts of the standard library, and advice for rejected certificates
 ``certificates.py``       Creates keys and X.509 certificates
+``file_status.py``        Tests for the presence of files, without hiding errors
 ``durable_files.py``      Directories and small files that survive a power failure
 ``disk_space.py``         Detects full disks and keeps an emergency reserve
 ``sqlite_space.py``       Diagnoses transient SQLite write failures

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from callfs.runtime.copy_on_write import btrfs_of
+from callfs.runtime.file_status import is_directory
 from callfs.runtime.mounts import Mount, mount_of
 
 _VIRTUAL_NAMES = ("vd", "xvd", "rbd", "nbd")
@@ -17,7 +18,7 @@ def devices_of(path: Path, mount: Mount, system: Path = Path("/")) -> set[Path]:
     :param system: the directory that contains ``sys`` and ``proc``.
     """
     links = [system / "sys/dev/block" / mount.device]
-    if mount.kind == "btrfs" and (btrfs := btrfs_of(path if path.is_dir() else path.parent)):
+    if mount.kind == "btrfs" and (btrfs := btrfs_of(path if is_directory(path) else path.parent)):
         links += (system / "sys/fs/btrfs" / btrfs.uuid).glob("devices/*")
     return {device for link in links for device in whole_devices(link)}
 

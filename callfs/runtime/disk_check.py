@@ -12,6 +12,7 @@ from pathlib import Path
 
 from callfs.runtime.durable_files import make_directories, replace_durably
 from callfs.runtime.file_owner import copy_owner
+from callfs.runtime.file_status import exists
 from callfs.runtime.mounts import missing_mount, mount_of
 from callfs.runtime.portable import WINDOWS, quote, user_directory
 
@@ -83,7 +84,7 @@ def _read(record: Path) -> bytes:
 
 
 def _nearest(place: Path) -> Path:
-    return next((each for each in (place, *place.parents) if os.path.exists(each)), place)
+    return next((each for each in (place, *place.parents) if exists(each)), place)
 
 
 def _identify(place: Path) -> bytes:

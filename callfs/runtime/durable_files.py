@@ -5,6 +5,7 @@ import errno
 import os
 from pathlib import Path
 
+from callfs.runtime.file_status import exists
 from callfs.runtime.mounts import file_system_type
 from callfs.runtime.portable import local_os
 
@@ -53,7 +54,7 @@ def make_directories(directory: Path) -> None:
     :raises OSError: the file system reported an error.
     """
     directory = directory.absolute()
-    missing = [path for path in directory.parents if not path.exists()]
+    missing = [path for path in directory.parents if not exists(path)]
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     for path in (directory, *missing):
         sync_directory(os.path.realpath(path.parent))

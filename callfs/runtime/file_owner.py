@@ -7,6 +7,8 @@ from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
+from callfs.runtime.file_status import exists, is_directory
+
 if sys.platform != "win32":  # the file commands need copy_owner there
     import pwd
 
@@ -47,7 +49,7 @@ def intended_owner(directory: Path) -> tuple[int, int] | None:
     """If running as root, return the user and group IDs of a directory, or of its nearest existing ancestor."""
     if os.geteuid() != 0:
         return None
-    status = next(each for each in (directory, *directory.parents) if each.exists()).stat()
+    status = next(each for each in (directory, *directory.parents) if exists(each)).stat()
     return status.st_uid, status.st_gid
 
 
@@ -113,8 +115,8 @@ def _chown_on_exit(path: Path) -> Iterator[None]:
     For a directory, this covers everything in it. For a file or a missing path, it covers only the entry itself and
     new entries whose names start with its name.
     """
-    nearest = next(each for each in (path, *path.parents) if each.is_dir())
-    is_owned_by_root = path.exists() and path.stat().st_uid == 0
+    nearest = next(each for each in (path, *path.parents) if is_directory(each))
+    is_owned_by_root = exists(path) and path.stat().st_uid == 0
     # Read both the owner and the entries through this descriptor, because the user could swap in symlinks.
     directory = os.open(nearest, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:

@@ -47,6 +47,7 @@ from callfs.ids import is_blob_id
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred, shielded
 from callfs.runtime.durable_files import sync_path
 from callfs.runtime.failpoints import Failpoint, no_failpoint
+from callfs.runtime.file_status import lexists
 from callfs.runtime.hash_queue import HashQueue
 from callfs.runtime.threads import ThreadRunner
 from callfs.runtime.unadmitted import AdmissionRequired, may_reclaim
@@ -369,7 +370,7 @@ class LocalBackend:
             os.close(fd)
 
     def _put_back(self, blob_id: str) -> None:
-        if not os.path.lexists(self._layout.quarantine_path(blob_id)):
+        if not lexists(self._layout.quarantine_path(blob_id)):
             return
         self._layout.publish(self._layout.quarantine_path(blob_id), blob_id)
         self._directory_sync.sync(self._layout.shard_path(blob_id))

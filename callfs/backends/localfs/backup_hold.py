@@ -13,6 +13,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from callfs.ids import is_blob_id
+from callfs.runtime.file_status import lexists
 
 _HOLD_DIRECTORY = "held"
 _DIRECTORY_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
@@ -58,7 +59,7 @@ def hold_deleted_blobs(root: Path) -> Iterator[Path]:
         raise BackupInProgress(f"another backup of {root} is in progress")
     for leftover in (directory, new):
         _remove(leftover)
-        if os.path.lexists(leftover):
+        if lexists(leftover):
             raise OSError(errno.ENOTEMPTY, "a backup needs this name; move it away", str(leftover))
     new.mkdir(mode=0o700)
     if os.geteuid() == 0:

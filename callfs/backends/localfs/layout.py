@@ -19,6 +19,7 @@ from callfs.backends.interfaces import BlobStat
 from callfs.backends.localfs.fsync import DirectoryFsync
 from callfs.ids import is_blob_id
 from callfs.runtime.durable_files import make_directory
+from callfs.runtime.file_status import is_directory
 
 _SHARD = re.compile(r"[0-9a-hjkmnp-tv-z]{2}")
 
@@ -46,7 +47,7 @@ class BlobLayout:
         self._sync = directory_sync
         self._lock = threading.Lock()
         self._created = False
-        self._had_blobs = os.path.isdir(self.blobs)
+        self._had_blobs = is_directory(self.blobs)
         self._durable_shards: set[str] = set()
         # The directory and ID at which the last page ended, and the IDs that follow it.
         self._prefetched: tuple[tuple[str, str], list[str]] = ("", ""), []
@@ -68,7 +69,7 @@ class BlobLayout:
             self._created = True
 
     def is_missing(self) -> bool:
-        """Return whether the blob directory existed earlier and has disappeared, as when its disk is unmounted."""
+        """Return whether the blob directory existed earlier and is now out of reach, as on an unmounted disk."""
         return (self._created or self._had_blobs) and not os.path.isdir(self.blobs)
 
     def staged_path(self, blob_id: str) -> str:

@@ -19,6 +19,7 @@ from callfs.errors import BadRequest
 from callfs.ids import is_blob_id, key_number
 from callfs.runtime.deferreds import returns_deferred, shielded
 from callfs.runtime.durable_files import make_directory, replace_durably
+from callfs.runtime.file_status import exists
 from callfs.runtime.threads import ThreadRunner
 
 _LOG_SUFFIX = ".log"
@@ -89,12 +90,12 @@ class LocalPartialUploadStore:
         found = []
         for name in _list_directory(self._directory):
             content_id = name.removesuffix(_LOG_SUFFIX)
-            has_log = name != content_id or os.path.exists(f"{self._directory}/{name}{_LOG_SUFFIX}")
+            has_log = name != content_id or exists(f"{self._directory}/{name}{_LOG_SUFFIX}")
             if not is_blob_id(content_id) or (has_log and name == content_id):
                 continue
             file = PartialFile(self._disk, self._directory, content_id)
             try:
-                is_usable = not os.path.exists(f"{self._results}/{content_id}") and file.load()
+                is_usable = not exists(f"{self._results}/{content_id}") and file.load()
             except FileNotFoundError, ValueError:
                 is_usable = False
             except OSError as error:

@@ -24,6 +24,7 @@ from callfs.ids import new_store_id
 from callfs.runtime.copy_on_write import btrfs_of, set_copy_on_write
 from callfs.runtime.disk_space import describe_free_space, is_disk_full_error
 from callfs.runtime.durable_files import make_directory, replace_durably, sync_directory
+from callfs.runtime.file_status import exists, is_directory, lexists, matching
 from callfs.runtime.mounts import is_sandboxed
 
 _LOCK_FLAGS = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
@@ -78,7 +79,7 @@ class DataDirectory:
         for name in ("staging", "uploads", "blobs", "sums"):
             if make_directory(str(self.path / name)):
                 sync_directory(str(self.path))
-            for directory in (self.path / name, *(self.path / name).glob("??")):
+            for directory in (self.path / name, *matching(self.path / name, "??")):
                 set_copy_on_write(directory, True)
 
     def unlock(self) -> None:
@@ -152,7 +153,7 @@ class DataDirectory:
         """
         try:
             shards = [self.path / "aside", *_entries(self.path / "blobs")]
-            return any(not shard.is_dir() or _entries(shard) for shard in shards if os.path.lexists(shard))
+            return any(not is_directory(shard) or _entries(shard) for shard in shards if lexists(shard))
         except OSError as error:
             self._raise_unusable(error)
 
@@ -162,7 +163,7 @@ class DataDirectory:
             # Do not inherit the setting of a database's directory, which turns off btrfs checksums.
             set_copy_on_write(self.path, True)
             sync_directory(os.path.dirname(os.path.abspath(path)))
-        if not os.path.isdir(path):
+        if not is_directory(path):
             raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), path)
 
     def _lock(self) -> None:
@@ -189,7 +190,7 @@ class DataDirectory:
         try:
             return os.open(path, _LOCK_FLAGS, 0o600)
         except OSError as error:
-            if error.errno != errno.EROFS or not path.exists():
+            if error.errno != errno.EROFS or not exists(path):
                 raise
             return os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
 

@@ -8,6 +8,7 @@ from twisted.logger import Logger
 from callfs.backends.localfs.layout import BlobLayout
 from callfs.backends.localfs.system_calls import open_blob
 from callfs.runtime.durable_files import make_directory
+from callfs.runtime.file_status import lexists
 
 _WRITE_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
 
@@ -43,7 +44,7 @@ def write_sidecar(layout: BlobLayout, blob_id: str, sidecar: bytes | None) -> No
             error=error.strerror or str(error),
         )
         delete_sidecar(layout, blob_id)
-    if not os.path.lexists(layout.blob_path(blob_id)):  # deleted in the meantime
+    if not lexists(layout.blob_path(blob_id)):  # deleted in the meantime
         delete_sidecar(layout, blob_id)
 
 

@@ -17,6 +17,7 @@ from callfs.encryption.keys import Keyring
 from callfs.errors import BlobTaken, InsufficientStorage
 from callfs.ids import key_number
 from callfs.runtime.failpoints import Failpoint
+from callfs.runtime.file_status import lexists
 
 _CREATE_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC | os.O_NOFOLLOW
 _MIN_PREALLOCATE_BYTES = 1024 * 1024  # smaller files are written right away, which allocates their space
@@ -243,7 +244,7 @@ class StagedFile:
         """Rename the file to its final name."""
         self._disk.failpoint("blob.fsynced")
         layout = self._disk.layout
-        if os.path.lexists(layout.blob_path(self._blob_id)):
+        if lexists(layout.blob_path(self._blob_id)):
             raise FileExistsError(17, "a blob with this ID already exists", self._blob_id)
         self.path = layout.publish(self.path, self._blob_id)
         self._disk.failpoint("blob.renamed")

@@ -9,6 +9,7 @@ from contextlib import suppress
 from callfs.backends.read_cache.files import BLOCKS_DIRECTORY, FILE_NAME, BlockFiles
 from callfs.backends.read_cache.index import Index
 from callfs.backends.read_cache.interfaces import CacheDisk, DirectoryRefused, NewFile, blob_id_of
+from callfs.runtime.file_status import exists, matching
 
 _TAG_NAME = "CACHEDIR.TAG"
 """The file by which backup tools recognize a cache, as in the Cache Directory Tagging Specification."""
@@ -79,7 +80,7 @@ class CacheDirectory:
     def _claim(self) -> None:
         """Lock the directory, and create what it lacks unless it is read-only."""
         path = self._files.directory
-        if not path.exists():
+        if not exists(path):
             os.makedirs(os.path.realpath(path), 0o700)  # it may be the target of a symbolic link
         if not stat.S_ISDIR(path.stat().st_mode):
             raise DirectoryRefused(f"{path} is not a directory")
@@ -126,7 +127,7 @@ class CacheDirectory:
 
     def _scan(self) -> Iterator[tuple[float, str, int, bool]]:
         """Yield the time, name, size and popularity of each file. Files with other names are left alone."""
-        for subdirectory in self._files.directory.glob(f"{BLOCKS_DIRECTORY}/?"):
+        for subdirectory in matching(self._files.directory, f"{BLOCKS_DIRECTORY}/?"):
             with suppress(FileNotFoundError, NotADirectoryError), os.scandir(subdirectory) as entries:
                 for entry in entries:
                     if FILE_NAME.fullmatch(entry.name) and entry.path == self._files.path(entry.name):

@@ -38,6 +38,7 @@ from callfs.offline.lineage import read_lineage, restore_record, trial_record
 from callfs.offline.offsite.transfer import DEFAULT_SHARES
 from callfs.offline.saved_secrets import secrets_of
 from callfs.offline.saved_settings import SettingsOrder
+from callfs.runtime.file_status import exists
 from callfs.runtime.threads import ThreadRunner
 
 
@@ -182,7 +183,7 @@ def backup(
     has_verify_every = (
         click.get_current_context().get_parameter_source("verify_every") is not ParameterSource.DEFAULT
     )
-    if not (verify or prune) or not directory.exists():
+    if not (verify or prune) or not exists(directory):
         refuse_remote(folder)
     if offsite and verify:
         raise click.UsageError("--offsite cannot be combined with --verify; each backup checks the repository")
@@ -215,13 +216,13 @@ def backup(
         # A restore must not take the rules of a backup by hand for those of the timer.
         saved_keep = keep if is_scheduled(directory) else 0
         settings = SettingsOrder(loaded, directory.absolute(), saved_keep, is_offsite=bool(offsite))
-    if is_scheduled(directory) and not prune and loaded.path is not None and trial_record(loaded.path).exists():
+    if is_scheduled(directory) and not prune and loaded.path is not None and exists(trial_record(loaded.path)):
         take_over = True  # "callfs setup --promote" is making this backup
     remote = None
     if offsite:
         if offsite_verify_every is None:
             offsite_verify_every = verify_every if has_verify_every else DEFAULT_SHARES
-        is_deferred = is_scheduled(directory) and loaded.path is not None and restore_record(loaded.path).exists()
+        is_deferred = is_scheduled(directory) and loaded.path is not None and exists(restore_record(loaded.path))
         remote = OffsiteBackup(
             config,
             Path(offsite),

@@ -50,6 +50,7 @@ from callfs.offline.keys import confirm_directory
 from callfs.offline.reporting import CommandFailed
 from callfs.offline.saved_secrets import omitted_secrets_note
 from callfs.runtime.fair_queue import Queues
+from callfs.runtime.file_status import exists, matching
 from callfs.runtime.periodic_job import LeaseState
 from callfs.runtime.threads import ThreadRunner
 from callfs.runtime.transfer_memory import TransferMemory
@@ -199,7 +200,7 @@ async def _making_room(
     :return: the backup, and the number of removed ones.
     """
     directory, removed = order.directory.absolute(), 0
-    has_leftovers = (directory / UNFINISHED).exists() or any(directory.glob("*.going"))
+    has_leftovers = exists(directory / UNFINISHED) or any(matching(directory, "*.going"))
     while True:
         try:
             return await attempt(), removed

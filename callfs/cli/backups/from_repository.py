@@ -33,6 +33,7 @@ from callfs.offline.reporting import CommandFailed
 from callfs.offline.source import note_source
 from callfs.runtime.clock import system_clock
 from callfs.runtime.disk_check import require_disk
+from callfs.runtime.file_status import exists
 
 _PARTIAL = ".offsite-partial"
 _NOT_FOUND_STATUS = 3
@@ -64,7 +65,7 @@ class RemoteBackup:
             snapshots = list_snapshots(restic, TERMINAL)
             snapshot, keys = self._select(snapshots, config), command_keys(config)
             generation = directory / name_for(snapshot.about.at)
-            if not generation.exists():
+            if not exists(generation):
                 TERMINAL.say(f"Downloading the snapshot {snapshot} to {directory}...")
                 with receiving(directory, generation.name) as place:
                     fetch(restic, snapshot, place, keys, TERMINAL)
@@ -121,7 +122,7 @@ class RemoteBackup:
     def _open(self) -> Iterator[tuple[Restic, Path]]:
         exit_on_signals("restore")
         try:
-            if has_backend(str(self.file)) and not self.file.exists():
+            if has_backend(str(self.file)) and not os.path.exists(self.file):
                 raise CommandFailed(
                     "--offsite needs a file with restic's variables, such as offsite.env, not an address"
                 )

@@ -38,6 +38,7 @@ from callfs.offline.reporting import CommandFailed
 from callfs.runtime.clock import system_clock
 from callfs.runtime.disk_check import require_disk
 from callfs.runtime.file_owner import preserve_ownership
+from callfs.runtime.file_status import exists
 from callfs.runtime.quantities import count_text, size_text
 
 CACHE = ".offsite-cache"
@@ -131,7 +132,7 @@ class OffsiteBackup:
         try:
             about = read_manifest(generation)
             with self._open(generation.parent) as restic:
-                snapshots = transfer.list_snapshots(restic)
+                snapshots = transfer.list_snapshots(restic, TERMINAL)
                 new = next_snapshot(about, copy, snapshots, self._takes_over)
                 new = new._replace(is_complete=is_complete, has_gap=has_gap)
                 new = _send(restic, generation, new, snapshots, has_own_rules)
@@ -184,7 +185,7 @@ class OffsiteBackup:
     def _check(self, restic: Restic, new: Snapshot, mark: Path) -> None:
         checks = self._record.checks if self._record_path else new.about.sequence
         shares = self._verify_every
-        if mark.exists():
+        if exists(mark):
             shares = 1
         elif self._record.is_damaged:  # another share would pass, and end the alarm
             shares = self._record.shares or shares
@@ -222,7 +223,7 @@ class OffsiteBackup:
             about = read_manifest(newest)
             recorded = [each for each in read_backups(self._config) if each.at == about.at]
             has_gap = counts_s3 or any(each.files_elsewhere for each in recorded)
-            snapshots = transfer.list_snapshots(restic)
+            snapshots = transfer.list_snapshots(restic, TERMINAL)
             own = self._standing(replace(about, line=None), installation, snapshots)
             expired = self._select_expired(own, snapshots, keep, periods, has_gap)
             transfer.make_room(restic, expired)

@@ -23,6 +23,7 @@ from callfs.offline.generation import (
     read_manifest,
 )
 from callfs.offline.reporting import Total
+from callfs.runtime.file_status import exists
 
 
 def _report_saved(generation: Path, builder: UnfinishedBackup) -> None:
@@ -41,7 +42,7 @@ def _report_saved(generation: Path, builder: UnfinishedBackup) -> None:
     click.echo(f"Saved and verified the metadata of {inventory.files} and {verified}.")
     if unread.count:
         click.echo(f"Also saved {unread}, of which only the size was checked.")
-        if (generation / DAMAGE_MARK).exists():
+        if exists(generation / DAMAGE_MARK):
             click.echo("Warning: damage was found, so the next backup will read all content.", err=True)
     about = read_manifest(generation)
     if inventory.in_s3 and not about.includes_s3:

@@ -51,6 +51,7 @@ from callfs.offline.saved_secrets import add_secrets, read_secrets, secret_probl
 from callfs.offline.store_files import has_not_joined, is_made_by_init
 from callfs.paths import ROOT
 from callfs.runtime.file_owner import preserve_ownership
+from callfs.runtime.file_status import is_file
 from callfs.storage.placement.rules import S3_BACKEND
 from callfs.telemetry.metrics import Metrics
 
@@ -196,7 +197,7 @@ def restore(
     except SystemExit:
         # This machine is no node. A path such as /home/NAME can exist both here and on the server.
         with suppress(OSError):
-            if not (remote or (folder / MANIFEST).is_file() or generations(folder)):
+            if not (remote or is_file(folder / MANIFEST) or generations(folder)):
                 click.echo(f"There is no backup in {folder}.\n{history_hint(str(folder))}", err=True)
         raise
     keys = command_keys(loaded.config)

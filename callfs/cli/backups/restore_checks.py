@@ -20,6 +20,7 @@ from callfs.offline.generation import (
 from callfs.offline.keys import warn_of_plaintext
 from callfs.offline.restore.base import Restore
 from callfs.runtime.file_owner import intended_owner, unreadable_files
+from callfs.runtime.file_status import exists
 from callfs.runtime.quantities import count_text
 from callfs.storage.placement.rules import S3_BACKEND
 
@@ -27,7 +28,7 @@ from callfs.storage.placement.rules import S3_BACKEND
 def access_problems(config: Config) -> list[str]:
     """Check that the owner of the data directory can read the content that root has verified."""
     root = config.backend.localfs_root_path
-    if root is None or not (root / BLOBS).exists():
+    if root is None or not exists(root / BLOBS):
         return []
     owner = intended_owner(root)
     if owner is None or owner[0] == 0 or not (paths := unreadable_files(root / BLOBS, owner)):

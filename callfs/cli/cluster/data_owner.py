@@ -7,6 +7,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from callfs.runtime.durable_files import make_directories
+from callfs.runtime.file_status import exists
 
 
 def _find_owner(*paths: Path) -> os.stat_result | None:
@@ -58,7 +59,7 @@ def become_owner(directory: Path | None) -> None:
 
 def create_directory(path: Path, like: Path | None) -> None:
     """Create a missing directory for the user who controls its parent or, if that is root, ``like``."""
-    if not path.exists():
+    if not exists(path):
         owner = _find_owner(like) if like is not None and _find_owner(path) is None else None
         with acting_as_owner(path):
             make_directories(path)

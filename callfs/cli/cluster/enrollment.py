@@ -24,6 +24,7 @@ from callfs.cli.redundancy.report import fetch_status, gaps
 from callfs.client.daemon import DaemonClient, DaemonFailure
 from callfs.cluster.join_token import JoinToken, fingerprint
 from callfs.runtime.certificates import CertificateAuthority, certificate_pem, parse_key
+from callfs.runtime.file_status import exists
 
 ROUTES = "/v1/internal/raft"
 
@@ -67,7 +68,7 @@ def wait_for_member(url: str, token_file: Path) -> None:
             suppress(OSError),
             socket.create_connection((parts.hostname, parts.port or 443), _CONNECT_TIMEOUT_SECONDS),
         ):
-            if token_file.exists():
+            if exists(token_file):
                 return
         if not is_reported:
             is_reported = True

@@ -43,6 +43,7 @@ from callfs.runtime.certificates import (
     key_pem,
 )
 from callfs.runtime.durable_files import replace_durably, sync_path
+from callfs.runtime.file_status import exists, lexists
 
 Tree = dict[str, Any]
 
@@ -64,10 +65,10 @@ class NodeFiles:
         found = config_file if directory is not None else find_file(config_file, Path.cwd())
         self.path = target_file(found, directory).absolute()
         self.pending = self.path.with_name(f"{self.path.name}.pending")
-        if os.path.exists(conversion_record(self.path)):
+        if exists(conversion_record(self.path)):
             raise SetupFailed("a conversion is unfinished; run 'callfs cluster init --convert' again")
         self.existing: Config | None = None
-        if self.path.exists():
+        if exists(self.path):
             self.existing = load_configuration(self.path, warn=False).config
 
     @property
@@ -220,10 +221,10 @@ class NodePlan:
     def _keep_old_files(self) -> None:
         """Give the existing configuration and CA a second name."""
         files, raft = self._files, self.config.raft
-        old = [each for each in (files.path, raft.tls_ca_file, raft.tls_ca_key_file) if each and each.exists()]
+        old = [each for each in (files.path, raft.tls_ca_file, raft.tls_ca_key_file) if each and exists(each)]
         is_single_node = files.existing is not None and files.cluster_config is None
         suffixes = (".single-node" + f".{n}" * bool(n) if is_single_node else f".old-{n + 1}" for n in count())
-        suffix = next(each for each in suffixes if not any(os.path.lexists(f"{path}{each}") for path in old))
+        suffix = next(each for each in suffixes if not any(lexists(f"{path}{each}") for path in old))
         for path in old:
             os.link(path, f"{path}{suffix}", follow_symlinks=False)
 
@@ -287,7 +288,7 @@ def locked_data_directory(config: Config, previous: Config | None = None) -> Ite
     assert root is not None
     previous_root = None if previous is None else previous.backend.localfs_root_path
     create_directory(root, previous_root)
-    roots = {each.resolve(): each for each in (root, previous_root) if each is not None and each.exists()}
+    roots = {each.resolve(): each for each in (root, previous_root) if each is not None and exists(each)}
     with ExitStack() as locks:
         for path in roots.values():
             directory = DataDirectory(path, secrets.token_bytes)
@@ -299,7 +300,7 @@ def locked_data_directory(config: Config, previous: Config | None = None) -> Ite
 
 def ownership_model(config_file: Path, root: Path | None) -> Path:
     """Return the argument for :func:`write_like` that lets the daemon read a file next to its configuration."""
-    like = config_file if config_file.exists() else config_file.parent
+    like = config_file if exists(config_file) else config_file.parent
     if like.stat().st_uid == 0 and not _is_shared_by_root(like.stat()):
         # The daemon runs as the owner of the data directory.
         return root or like

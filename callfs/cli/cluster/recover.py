@@ -18,6 +18,7 @@ from callfs.metadata.features import COMMAND_VERSION
 from callfs.metadata.raft.state_files import STATE_DIRECTORY, StateDirectory, current_state, read_meta
 from callfs.raft.membership import NO_MEMBERSHIP
 from callfs.runtime.file_owner import preserve_ownership
+from callfs.runtime.file_status import exists
 
 FAILURE_STATUS = 1
 _BUSY_TIMEOUT_SECONDS = 10.0
@@ -119,7 +120,7 @@ def _check_stopped(directory: Path, node_id: str) -> None:
 
     :raises LogUnusable: the daemon is running, or the log is damaged.
     """
-    if (directory / FILE_NAME).exists():
+    if exists(directory / FILE_NAME):
         log = LogFile(directory, node_id)
         log.open(secrets.token_bytes)
         log.close()

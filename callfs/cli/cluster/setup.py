@@ -53,6 +53,7 @@ from callfs.raft.membership import Member, Membership
 from callfs.raft.types import bootstrap_write
 from callfs.runtime.certificates import CertificateAuthority, general_name
 from callfs.runtime.durable_files import replace_durably
+from callfs.runtime.file_status import exists
 
 _MIN_FAULT_TOLERANT_VOTERS = 3
 _ADDING_HINT = "To add a node, run 'callfs cluster token'."
@@ -296,7 +297,7 @@ def _configure_joiner(
 def _require_never_member(files: NodeFiles) -> None:
     """Refuse to give another cluster a node that may be a member whose disk is lost or unavailable."""
     config = files.cluster_config
-    if config is not None and not files.pending.exists() and not is_unstarted_cluster(config):
+    if config is not None and not exists(files.pending) and not is_unstarted_cluster(config):
         raise SetupFailed(
             f"{files.path} is for node {config.raft_node_id} of an existing cluster, so nothing was changed. If "
             "its disk was lost, run 'callfs cluster join URL --replace' for that cluster. To leave the cluster "
@@ -381,7 +382,7 @@ def _reusable_config(files: NodeFiles, options: NodeOptions) -> Config | None:
         return None
     if not has_joined(config):
         require_mounted(config)
-        return config if options.match(config) and not files.pending.exists() else None
+        return config if options.match(config) and not exists(files.pending) else None
     if not options.match(config) and replace(options, zone=None).match(config):
         raise SetupFailed(f"to change a member's zone, set instance_discovery.zone in {files.path} and restart it")
     if not options.match(config) and replace(options, key_file=None).match(config):

@@ -27,6 +27,7 @@ from callfs.encryption.key_file import load_keyring
 from callfs.encryption.keys import Keyring
 from callfs.errors import KeysUnusable
 from callfs.raft.membership import NO_DISK
+from callfs.runtime.file_status import exists, is_directory
 lazy from callfs.cli.server import run_server
 
 _UNIT_DIRECTORIES = ("/etc/systemd/system", "/lib/systemd/system", "/usr/lib/systemd/system")
@@ -48,8 +49,8 @@ class Daemon:
         self._is_stopped = False
         self.is_service = (
             path == SYSTEM_FILE
-            and Path("/run/systemd/system").is_dir()
-            and any(Path(directory, "callfs.service").exists() for directory in _UNIT_DIRECTORIES)
+            and is_directory(Path("/run/systemd/system"))
+            and any(exists(Path(directory, "callfs.service")) for directory in _UNIT_DIRECTORIES)
         )
 
     def require_access(self, config: Config, previous: Config | None) -> None:

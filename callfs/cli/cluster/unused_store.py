@@ -17,6 +17,7 @@ from callfs.metadata.raft.state_files import current_state
 from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.runtime.disk_check import DiskNotMounted, require_disk
 from callfs.runtime.durable_files import sync_path
+from callfs.runtime.file_status import exists, matching
 
 _BUSY_SECONDS = 10.0
 HAS_ENTRIES = """
@@ -64,7 +65,7 @@ def is_unadopted(config: Config) -> bool:
     assert config.backend.localfs_root_path is not None
     root = DataDirectory(config.backend.localfs_root_path, secrets.token_bytes)
     with acting_as_owner(root.path):
-        return root.identity() is None and not root.adoption_marker.exists()
+        return root.identity() is None and not exists(root.adoption_marker)
 
 
 def require_mounted(config: Config) -> None:
@@ -100,7 +101,7 @@ def require_unused(*configs: Config) -> None:
 
 
 def _has_database(config: Config) -> bool:
-    return not config.raft_metadata and config.metadata_store.sqlite_path.exists()
+    return not config.raft_metadata and exists(config.metadata_store.sqlite_path)
 
 
 def _find_metadata(config: Config) -> Path | str | None:
@@ -148,14 +149,14 @@ def remove_unused(*configs: Config) -> None:
 
 
 def _remove_store(config: Config) -> None:
-    if (root := config.backend.localfs_root_path) is not None and root.exists():
+    if (root := config.backend.localfs_root_path) is not None and exists(root):
         # The identity goes first, because an identity without a database counts as data.
         for name in ("identity.json", "scrubbed", "adopt"):
-            if (root / name).exists():
+            if exists(root / name):
                 (root / name).unlink()
         sync_path(root)
     if config.raft_metadata:
-        if config.raft.data_dir.exists():
+        if exists(config.raft.data_dir):
             _remove_raft_files(config.raft.data_dir)
     elif _has_database(config):
         database = config.metadata_store.sqlite_path
@@ -170,8 +171,8 @@ def remove_unjoined_log(config: Config) -> None:
 
 
 def _remove_raft_files(directory: Path) -> None:
-    for path in directory.glob("log.sqlite3*"):
+    for path in matching(directory, "log.sqlite3*"):
         path.unlink()
     for name in ("state", "snapshots"):
-        if (directory / name).exists():
+        if exists(directory / name):
             shutil.rmtree(directory / name)

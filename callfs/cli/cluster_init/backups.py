@@ -8,6 +8,7 @@ from callfs.cli.cluster.failure import SetupFailed
 from callfs.cli.setup import systemd
 from callfs.offline.reporting import CommandFailed
 from callfs.runtime.durable_files import replace_durably
+from callfs.runtime.file_status import is_directory
 
 _DROP_IN = systemd.DROP_IN.with_name("cluster.conf")
 _SCOPE = {"BACKUP_SCOPE": "--cluster"}
@@ -30,7 +31,7 @@ def require_current_unit() -> None:
 
 def cover_cluster() -> None:
     """Make the backup unit save the content of all nodes, if it has been configured."""
-    if not _DROP_IN.parent.is_dir():
+    if not is_directory(_DROP_IN.parent):
         return
     require_current_unit()
     replace_durably(_DROP_IN, systemd.environment_text(_SCOPE).encode(), 0o644)

@@ -13,6 +13,7 @@ from callfs.config.environment import read_environment
 from callfs.config.files import read_value
 from callfs.config.schema import Config
 from callfs.runtime.disk_space import free_bytes
+from callfs.runtime.file_status import exists
 from callfs.runtime.quantities import size_text
 
 
@@ -25,11 +26,11 @@ def require_convertible(server: Installation, options: NodeOptions) -> None:
             "--convert needs SQLite and a data directory; follow 'Migrate to another metadata store' in the manual"
         )
     require_mounted(config)
-    if server.restore_record.exists():
+    if exists(server.restore_record):
         raise SetupFailed("a restore is unfinished; run 'callfs setup --restore' again first")
     if config.server.trial:
         raise SetupFailed("this server is a trial; run 'callfs setup --promote' first")
-    if not database.exists():
+    if not exists(database):
         raise SetupFailed(f"{database} does not exist, so there is nothing to convert; omit --convert")
     if options.node_id not in (None, node_id := config.instance_discovery.instance_id):
         raise SetupFailed(f"the files are recorded under the node ID {node_id}, which must stay; omit --node-id")

@@ -50,6 +50,7 @@ from callfs.offline.reporting import CommandFailed
 from callfs.offline.store_files import is_made_by_init
 from callfs.runtime.certificates import CertificateAuthority
 from callfs.runtime.durable_files import replace_durably, sync_path
+from callfs.runtime.file_status import exists, lexists
 
 _SUFFIX = ".single-node"
 _READY_SECONDS = 120.0
@@ -79,7 +80,7 @@ def convert_service(
         else:
             raise SetupFailed(f"this machine is already a node at {config.advertise_url}; omit the other options")
         view = wait_until_ready(config, None, _READY_SECONDS)
-        if conversion_record(path).exists():
+        if exists(conversion_record(path)):
             _finish(config, path, backs_up)
         click.echo(f"{ready_summary(config, view)}\n\n{invite(config)}")
 
@@ -123,7 +124,7 @@ def _finish(config: Config, path: Path, backs_up: bool) -> None:
     database = config.metadata_store.sqlite_path
     with acting_as_owner(database):
         for ending in ("", "-wal"):
-            if os.path.exists(f"{database}{ending}"):
+            if exists(f"{database}{ending}"):
                 os.rename(f"{database}{ending}", f"{database}{_SUFFIX}{ending}")
         for ending in ("-shm", "-lock", "-reserve"):
             Path(f"{database}{ending}").unlink(missing_ok=True)
@@ -165,9 +166,9 @@ class _Conversion:
         self._require_no_other_cluster()
 
     def _require_no_other_cluster(self) -> None:
-        if not self._record.exists():
+        if not exists(self._record):
             for path in (self._config.raft.data_dir, *self._new_files):
-                if os.path.lexists(path):
+                if lexists(path):
                     raise SetupFailed(f"{path} is left from an earlier cluster; move it elsewhere")
         elif self._has_served():
             raise SetupFailed(
@@ -177,7 +178,7 @@ class _Conversion:
 
     def _has_served(self) -> bool:
         """Return whether the node has registered under the URL in the record, which an earlier run may have set."""
-        if self._draft.exists():  # the copy is unfinished, and may be unreadable
+        if exists(self._draft):  # the copy is unfinished, and may be unreadable
             return False
         discovery = replace(self._config.instance_discovery, advertise_url=self._record.read_text())
         return has_registered(replace(self._config, instance_discovery=discovery))
@@ -196,7 +197,7 @@ class _Conversion:
         for number in _SIGNALS:
             if signal.getsignal(number) is not signal.SIG_IGN:
                 signal.signal(number, signal.default_int_handler)
-        was_running = self._server.service.is_running or self._record.exists()
+        was_running = self._server.service.is_running or exists(self._record)
         replace_durably(self._record, self._config.advertise_url.encode())
         try:
             click.echo("Stopping the service, and copying the metadata...")
@@ -270,7 +271,7 @@ class _Conversion:
         directory = self._config.raft.data_dir
         self._draft.touch(0o600)  # marks a half-removed copy as unfinished
         with acting_as_owner(*self._config.data_paths()):
-            if directory.exists():
+            if exists(directory):
                 shutil.rmtree(directory)
         for path in self._new_files:
             path.unlink(missing_ok=True)

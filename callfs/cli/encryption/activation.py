@@ -17,6 +17,7 @@ from callfs.errors import Conflict, KeysUnusable
 from callfs.jobs.health.arrays import is_on_other_disk
 from callfs.offline.generation import NoBackup, generations, read_identity
 from callfs.runtime.disk_check import require_disk
+from callfs.runtime.file_status import exists
 from callfs.storage.context import ENCRYPTION_CACHE_SECONDS
 
 
@@ -40,7 +41,7 @@ def require_all_keys(config: Config, path: Path) -> None:
     with suppress(DaemonFailure):
         needed = needed | _numbered(connect(config).get(ROUTES))
     if needed:
-        (load_keyring(path) if path.exists() else Keyring(path=path)).check(needed)
+        (load_keyring(path) if exists(path) else Keyring(path=path)).check(needed)
 
 
 def enable(config: Config, client: DaemonClient, saved_copy: Path, except_disks: bool) -> int:
@@ -93,7 +94,7 @@ def saved_copy_warnings(copy: Path, key_file: Path, data: list[Path], backups: P
     """Yield the risks of the place of the saved copy."""
     if not is_on_other_disk(copy.parent, [key_file.parent, *data]):
         yield f"{copy} is not on a separate disk, so it can be lost together with the key file or the data"
-    if backups is not None and not is_on_other_disk(copy.parent, [backups if backups.exists() else backups.parent]):
+    if backups is not None and not is_on_other_disk(copy.parent, [backups if exists(backups) else backups.parent]):
         yield f"{copy} may be on the same disk as the backups, so anyone who has that disk can read them"
 
 

@@ -29,6 +29,7 @@ from callfs.offline.generation import BLOBS, IDENTITY, MANIFEST
 from callfs.offline.keys import confirm_directory
 from callfs.offline.tree_writer import TreeWriter
 from callfs.runtime.disk_check import require_disk
+from callfs.runtime.file_status import exists, is_directory, is_file
 
 
 def _canonical(_context: click.Context, _parameter: click.Parameter, value: str | None) -> str | None:
@@ -42,7 +43,7 @@ def _canonical(_context: click.Context, _parameter: click.Parameter, value: str 
 
 def _with_blobs(_context: click.Context, _parameter: click.Parameter, value: Sequence[Path]) -> Sequence[Path]:
     for each in value:
-        if not (each / "identity.json").exists() and not (each / "backup.json").exists():
+        if not exists(each / "identity.json") and not exists(each / "backup.json"):
             raise click.BadParameter(f"{each} is neither a data directory nor a single backup")
     return value
 
@@ -134,7 +135,7 @@ def refuse_overlap(target: Path, protected: Iterable[Path]) -> None:
     others = [
         each
         for each in (real, *real.parents)
-        if os.path.isdir(each / BLOBS) and any(os.path.isfile(each / name) for name in (IDENTITY, MANIFEST))
+        if is_directory(each / BLOBS) and any(is_file(each / name) for name in (IDENTITY, MANIFEST))
     ]
     for each in (*protected, *others):
         for inner, outer in ((target, each), (each, target)):

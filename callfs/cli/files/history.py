@@ -40,6 +40,7 @@ from callfs.client import (
 )
 from callfs.client.parallel import run_all
 from callfs.runtime.disk_check import require_disk
+from callfs.runtime.file_status import is_directory
 from callfs.runtime.portable import checked_path
 
 _TRASH_KINDS = ("deleted", "replaced")
@@ -352,7 +353,7 @@ def _download(client: Client, remote: RemotePath, version: str, output: str | No
         return
     output = local_argument(output)
     require_disk(output)
-    target = Path(checked_path(output, remote.name)) if Path(output).is_dir() else Path(output)
+    target = Path(checked_path(output, remote.name)) if is_directory(Path(output)) else Path(output)
     # The directory that the version was in may have been private.
     client.download(remote.path, target, version=version, private=True)
     writes = LocalWrites()

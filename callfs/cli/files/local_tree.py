@@ -18,6 +18,7 @@ from callfs.cli.files.trees import Item, Kind, Tree, join, parent
 from callfs.cli.interrupt import cleanup_on_signal
 from callfs.client.errors import is_local_error
 from callfs.client.local_modes import exposing_bits, is_private_mode
+from callfs.runtime.file_status import is_directory
 from callfs.runtime.portable import WINDOWS, checked_path, local_os, local_path
 
 MAX_PATH_BYTES = 4095
@@ -221,7 +222,7 @@ class LocalTree(Tree):
         if WINDOWS:  # it does not check the permissions of ancestors
             return True
         entry = self.locate(path)
-        directory = os.path.join(entry, "..") if os.path.isdir(entry) else os.path.dirname(entry) or "."
+        directory = os.path.join(entry, "..") if is_directory(entry) else os.path.dirname(entry) or "."
         while (status := local_os.stat(directory)).st_mode & stat.S_IXOTH:
             directory = os.path.join(directory, "..")
             if os.path.samestat(status, local_os.stat(directory)):

@@ -44,6 +44,7 @@ from callfs.cli.json_report import is_recording, json_report, record_item
 from callfs.client.older_servers import find
 from callfs.client.readers import PRIVATE
 from callfs.runtime.disk_check import require_disk
+from callfs.runtime.file_status import is_directory, lexists
 from callfs.runtime.portable import checked_path
 
 STDIO = "-"
@@ -109,7 +110,7 @@ def get(
             write_to_stdout(servers, remotes, failures)
             return
         require_disk(destination)
-        target_is_directory = destination.endswith("/") or Path(destination).is_dir()
+        target_is_directory = destination.endswith("/") or is_directory(Path(destination))
         has_several = len(remotes) > 1 or len(set(patterns)) > 1
         if has_several and not target_is_directory:
             raise UsageFailure(
@@ -144,7 +145,7 @@ def get(
 
 def _check_distinct(directory: str, name: str, earlier: list[str]) -> None:
     """Check that a name does not resolve to an entry that an earlier source with a similar name was saved as."""
-    if os.path.lexists(checked_path(directory, name)) and not {name, *earlier} <= set(os.listdir(directory)):
+    if lexists(checked_path(directory, name)) and not {name, *earlier} <= set(os.listdir(directory)):
         raise NameCollision
 
 
@@ -169,7 +170,7 @@ def _get(
     with hint(FileExistsError, "it is not a directory, so choose another target"):
         if not options.dry_run:
             directory.mkdir(parents=True, exist_ok=True)
-        elif os.path.lexists(directory) and not directory.is_dir():
+        elif lexists(directory) and not is_directory(directory):
             raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(directory))
     synchronizer = Synchronizer(
         Downloader(source, LocalTree(destination, writes=writes)), pool, options, _reporter(source, options)

@@ -26,6 +26,7 @@ from callfs.jobs.health.acme import ISSUED_FILE
 from callfs.model import Instance
 from callfs.offline.reporting import CommandFailed
 from callfs.offline.salvage.survey import MAX_READ_BYTES, FoundBlob, LocalDisk
+from callfs.runtime.file_status import exists
 
 _ROUTE = "/v1/internal/rebuild"
 _MAX_REQUEST_BYTES = 4096
@@ -170,7 +171,7 @@ def _listen(config: Config) -> socket.socket:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         if config.acme_path is not None:
             issued = config.acme_path / ISSUED_FILE
-            context.load_cert_chain(issued if issued.exists() else str(config.local_cert_file))
+            context.load_cert_chain(issued if exists(issued) else str(config.local_cert_file))
         elif config.tls:
             context.load_cert_chain(str(server.cert_file), server.key_file)
         listener = socket.create_server((address.host, address.port), family=family, dualstack_ipv6=is_dual)

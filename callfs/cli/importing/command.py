@@ -2,7 +2,6 @@
 
 import os
 from contextlib import suppress
-from pathlib import Path
 from typing import Any
 
 import click
@@ -23,6 +22,7 @@ from callfs.client.servers import clean_key, trusting
 from callfs.config.loader import LoadedConfig
 from callfs.config.references import configured_paths
 from callfs.errors import InvalidPath
+from callfs.runtime.file_status import is_file
 lazy from callfs.cli.importing.bucket import BucketSource
 lazy from callfs.cli.importing.server import KEY_VARIABLE, ServerSource, split_url
 
@@ -100,7 +100,7 @@ def _open_source(loaded: LoadedConfig, source: str, destination: str, move: bool
             raise UsageFailure("--ca-file applies only if the source is a URL")
         own = overlap.own_paths(config)
         if move:
-            own += filter(Path.is_file, configured_paths(loaded))
+            own += filter(is_file, configured_paths(loaded))
         return DirectorySource(source, overlap.check_directory(source, own))
     if move:
         raise UsageFailure("--move applies only to a local source")

@@ -13,6 +13,7 @@ from callfs.cli.importing.directory import Identity
 from callfs.config.addresses import tcp_address
 from callfs.config.schema import Config
 from callfs.runtime.disk_check import require_disk
+from callfs.runtime.file_status import is_directory
 
 _SQLITE_SUFFIXES = ("-wal", "-shm", "-journal")
 
@@ -24,7 +25,7 @@ def own_paths(config: Config) -> list[Path]:
         found += [Path(f"{config.metadata_path}{suffix}") for suffix in _SQLITE_SUFFIXES]
     if (root := config.backend.localfs_root_path) is not None:
         with suppress(OSError):
-            found += [path for path in root.iterdir() if path.is_dir()]
+            found += [path for path in root.iterdir() if is_directory(path)]
     return found
 
 

@@ -23,6 +23,7 @@ from callfs.offline.backup.retention import DEFAULT_KEEP, select_kept
 from callfs.offline.generation import CLUSTER, NoBackup, Periods, history, read_identity
 from callfs.offline.lines import acting_as, may_expire
 from callfs.offline.reporting import CommandFailed
+from callfs.runtime.file_status import exists
 
 _INCOMING = ".offsite-incoming"
 _RULE = re.compile(r"--keep(?:-(daily|weekly|monthly))?[ =]+(\d+)")
@@ -144,7 +145,7 @@ def present_store(config: Config) -> str | None:
 
 def disk_warnings(config: Config, directory: Path, recovery_file: Path | None) -> Iterator[str]:
     """Yield the risks of a backup directory that shares its disk with the data or the recovery file."""
-    place = directory if directory.exists() else directory.parent
+    place = directory if exists(directory) else directory.parent
     if not is_on_other_disk(place, config.data_paths()):
         yield f"{directory} is not on a separate disk, so one disk failure can destroy both data and backups"
     if recovery_file is not None and not is_on_other_disk(place, [recovery_file.parent]):
@@ -156,7 +157,7 @@ def disk_warnings(config: Config, directory: Path, recovery_file: Path | None) -
 
 def repository_warnings(config: Config, directory: Path, repository: Path) -> Iterator[str]:
     """Yield the risk of a local restic repository that shares its disk with the data or the backup directory."""
-    place = directory if directory.exists() else directory.parent
+    place = directory if exists(directory) else directory.parent
     for name, paths in (("data", config.data_paths()), ("local backups", [place])):
         if not is_on_other_disk(repository, paths):
             yield (

@@ -27,6 +27,7 @@ from callfs.daemon.tls.server_tls import Credentials, UnusableCertificate
 from callfs.offline.generation import UNFINISHED, generations, newest_by_store
 from callfs.offline.reporting import CommandFailed
 from callfs.runtime.disk_check import DiskNotMounted, require_disk
+from callfs.runtime.file_status import exists, is_directory, is_file, matching
 from callfs.runtime.tls_client import client_context
 
 _CA_TIMEOUT_SECONDS = 30
@@ -129,7 +130,7 @@ def check_readable(path: Path, account: pwd.struct_passwd) -> Path:
     """Return the absolute path of a file that the service can read. Symlinks stay, because renewals change them."""
     path = path.expanduser().absolute()
     _check_visible(path, "copy the file to /etc/callfs")
-    if not path.is_file():
+    if not is_file(path):
         raise WrongAnswer(f"{path} does not exist or is not a file")
     if not may_access(account, "-r", path):
         raise WrongAnswer(
@@ -153,16 +154,16 @@ def check_backup_directory(
     for data in data_directories:
         if path.is_relative_to(data.resolve()):
             raise WrongAnswer(f"{path} is in the data directory {data}; choose a directory on another disk")
-    if not path.parent.is_dir():
+    if not is_directory(path.parent):
         raise WrongAnswer(f"{path.parent} does not exist; check that its disk is mounted, or create it")
-    if path.exists() and not path.is_dir():
+    if exists(path) and not is_directory(path):
         raise WrongAnswer(f"{path} is not a directory")
-    if os.statvfs(path if path.exists() else path.parent).f_flag & os.ST_RDONLY:
+    if os.statvfs(path if exists(path) else path.parent).f_flag & os.ST_RDONLY:
         raise WrongAnswer(f"{path} is on a read-only file system")
     user = f"the service's user {account.pw_name}"
     if not may_access(account, "-x", path.parent):
         raise WrongAnswer(f"{user} cannot enter {path.parent}; change its mode, or mount the disk below /mnt")
-    if not path.exists() or may_access(account, "-w", path):
+    if not exists(path) or may_access(account, "-w", path):
         return path
     others = set(os.listdir(path)) - {"lost+found"}
     if stores := newest_by_store(path):
@@ -181,7 +182,7 @@ def check_backup_directory(
 
 def backup_entries(directory: Path) -> list[str]:
     """Return the names of the entries that backups have created in a directory."""
-    others = (each for pattern in _OTHER_ENTRIES for each in directory.glob(pattern))
+    others = (each for pattern in _OTHER_ENTRIES for each in matching(directory, pattern))
     return [each.name for each in (*generations(directory), *others)]
 
 

@@ -37,6 +37,7 @@ from callfs.config.schema import MAX_RETENTION_DAYS, ServerConfig
 from callfs.errors import KeysUnusable, StartupError
 from callfs.offline.generation import NoBackup
 from callfs.offline.reporting import CommandFailed
+from callfs.runtime.file_status import exists
 
 _LOCK = "/run/callfs-setup.lock"
 
@@ -263,7 +264,7 @@ def _configure(options: Options) -> None:
     if options.restore is not None:
         _restore(options, installation, prompter)
         return
-    if installation.restore_record.exists():
+    if exists(installation.restore_record):
         raise CommandFailed(
             "a restore is unfinished; run it again with --restore, and add any other options there. To give it up, "
             f"delete {installation.restore_record}"

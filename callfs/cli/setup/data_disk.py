@@ -6,6 +6,7 @@ from callfs.cli.setup import systemd
 from callfs.cli.setup.installation import Installation, local_client
 from callfs.config.schema import Config
 from callfs.offline.reporting import CommandFailed
+from callfs.runtime.file_status import exists
 from callfs.storage.finding_codes import Code
 
 DROP_IN = Path(f"/etc/systemd/system/{systemd.SERVICE}.d/data.conf")
@@ -23,7 +24,7 @@ def changed_drop_in(installation: Installation) -> bytes | None:
     """Return the new content of :data:`DROP_IN`, or ``None`` if it needs no change."""
     directories = separate_directories(installation)
     content = systemd.data_drop_in_text(directories).encode()
-    if DROP_IN.exists():
+    if exists(DROP_IN):
         return None if DROP_IN.read_bytes() == content else content
     return content if directories else None
 

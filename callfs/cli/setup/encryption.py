@@ -19,6 +19,7 @@ from callfs.config.schema import Config
 from callfs.encryption.key_file import add_key, load_keyring
 from callfs.errors import KeysUnusable
 from callfs.runtime.durable_files import sync_directory
+from callfs.runtime.file_status import exists, is_directory, lexists
 
 _KEEP_OLD_SECONDS = 30 * 86_400
 
@@ -55,7 +56,7 @@ def choose_key_file(installation: Installation) -> Path:
         if path.resolve().is_relative_to(data.resolve()):
             raise WrongAnswer(f"the key file {path} is in the data directory; set encryption.key_file to another")
     recorded = activation.recorded_fingerprints(installation.config)
-    if configured or recorded or os.path.lexists(path):
+    if configured or recorded or lexists(path):
         load_keyring(path).check(recorded, "the data directory")
     return path
 
@@ -67,9 +68,9 @@ def check_safe_place(given: Path, installation: Installation, backups: Path | No
     for directory in filter(None, (*installation.data_directories, backups)):
         if path.is_relative_to(directory.resolve()):
             raise WrongAnswer(f"{path} is in {directory}, beside the content that it protects; choose another disk")
-    if not path.parent.is_dir():
+    if not is_directory(path.parent):
         raise WrongAnswer(f"{path.parent} does not exist; check that its disk is mounted, or create it")
-    if path.is_dir():
+    if is_directory(path):
         raise WrongAnswer(f"{path} is a directory; name a file, such as {path / example}")
     return path
 
@@ -77,13 +78,13 @@ def check_safe_place(given: Path, installation: Installation, backups: Path | No
 def check_saved_copy(given: Path, key_file: Path, installation: Installation, backups: Path | None) -> Path:
     """Return the real path for the saved copy. The file is missing, or has the same keys as the key file."""
     path = check_safe_place(given, installation, backups, "callfs.keys")
-    if path == key_file.resolve() or (path.exists() and key_file.exists() and path.samefile(key_file)):
+    if path == key_file.resolve() or (exists(path) and exists(key_file) and path.samefile(key_file)):
         raise WrongAnswer(f"{path} is the key file itself; choose a file on another disk")
-    if not os.path.lexists(path):
+    if not lexists(path):
         return path
     with suppress(KeysUnusable):
         saved = load_keyring(path)
-        if not os.path.lexists(key_file):
+        if not lexists(key_file):
             install = shlex.join(["install", "-m", "600", str(path), str(key_file)])
             raise WrongAnswer(
                 f"{path} already has keys, but {key_file} does not exist. To keep using those keys, which existing "
@@ -96,7 +97,7 @@ def check_saved_copy(given: Path, key_file: Path, installation: Installation, ba
 
 def provide_key_file(path: Path, group: int) -> None:
     """Create the key file if it is missing, and let only root and a group read it."""
-    if not path.exists():
+    if not exists(path):
         add_key(path, secrets.token_bytes)
     os.chown(path, 0, group)
     path.chmod(0o640)

@@ -38,6 +38,7 @@ from callfs.offline.offsite.repository import (
 from callfs.offline.offsite.restic import Restic
 from callfs.offline.offsite.snapshots import Snapshot, select_snapshot, series_of
 from callfs.offline.reporting import CommandFailed, Reporter
+from callfs.runtime import file_status
 from callfs.runtime.durable_files import replace_durably
 
 _PROBE_SECONDS = 90
@@ -88,9 +89,9 @@ def untrusted_variables(repository: Repository, config_file: Path) -> list[str]:
 
 def is_repository(text: str) -> bool:
     """Return whether the source of a restore is a restic repository, rather than a directory of backups."""
-    if os.path.isdir(text):
-        return all(os.path.exists(f"{text}/{name}") for name in ("config", "keys", "snapshots"))
-    return has_backend(text)
+    if has_backend(text) and not os.path.isdir(text):
+        return True
+    return all(file_status.exists(f"{text}/{name}") for name in ("config", "keys", "snapshots"))
 
 
 def ask_repository(
@@ -134,7 +135,7 @@ def ask_repository(
             raise WrongAnswer(f"{name} has a control character or is not UTF-8")
         if name in COPIED_FILES and text:
             variables[name] = os.path.abspath(text)
-            if not os.path.isfile(text):
+            if not file_status.is_file(text):
                 raise WrongAnswer(f"{text}, which {name} names, does not exist or is not a file")
     return inherit_keep_all(Repository(variables), present)
 
@@ -234,9 +235,11 @@ def changes(
     saved, files = _with_copies(repository, path.parent)
     if present is not None and present.variables[ADDRESS] != saved.variables[ADDRESS]:
         # This may be the only copy of the password for the backups so far.
-        old = next(each for number in count(1) if not (each := path.with_suffix(f".env.{number}")).exists())
+        old = next(
+            each for number in count(1) if not file_status.exists(each := path.with_suffix(f".env.{number}"))
+        )
         yield f"Keep the password of {present} in {old}", partial(replace_durably, old, path.read_bytes())
-    if saved != present or any(not each.exists() or each.read_bytes() != files[each] for each in files):
+    if saved != present or any(not file_status.exists(each) or each.read_bytes() != files[each] for each in files):
         text = f"Save the password and the credentials of {repository} in {path}"
         yield text, partial(_write, {**files, path: saved.as_file()}, account)
 
@@ -309,7 +312,7 @@ def download(repository: Repository, snapshot: Snapshot, directory: Path, keys: 
     """See :func:`callfs.offline.offsite.download.fetch`. The files keep the user ID that they had."""
     report.say(f"Downloading the snapshot {snapshot} to {directory}...")
     name = name_for(snapshot.about.at)
-    if (directory / name).exists():
+    if file_status.exists(directory / name):
         raise CommandFailed(f"{directory / name} already exists; restore that backup, or move it away")
     with tempfile.TemporaryDirectory(prefix="callfs-restic-") as cache, receiving(directory, name) as place:
         restic = Restic(repository, cache=Path(cache))

@@ -46,6 +46,7 @@ from callfs.offline.backup import space
 from callfs.offline.generation import BLOBS, generations, newest_by_store
 from callfs.offline.reporting import CommandFailed, Reporter
 from callfs.offline.saved_settings import recovery_key_file
+from callfs.runtime import file_status
 from callfs.runtime.certificates import certificate_pem, generate_key, key_pem, parse_key, self_signed_certificate
 from callfs.runtime.disk_check import forget_disk
 from callfs.runtime.disk_space import free_bytes
@@ -91,7 +92,7 @@ class Plan:
         stores = login_stores(os.environ)
         self._logins = {store: store.name_for(self.config, installation.administrator) for store in stores}
         self.login_name = self._logins[stores[0]]
-        self._new_key_files = [each for each in answers.keys or () if not each.exists()]
+        self._new_key_files = [each for each in answers.keys or () if not file_status.exists(each)]
         self._unconverted: dict[str, str] = {}
         self._encryption: list[Step] = []
         self._critical = list(self._directory_steps())
@@ -153,7 +154,7 @@ class Plan:
         own = before.backup.environment
         if names := [name for name in before.service.environment if name.startswith(PREFIX) and name not in own]:
             yield f"only the service has {', '.join(names)}; if backups need that, add it to {BACKUP}"
-        if _CRON_JOB.exists():
+        if file_status.exists(_CRON_JOB):
             yield f"{_CRON_JOB} also makes backups; remove it, or the two jobs would delete each other's backups"
 
     def apply(self) -> None:
@@ -170,7 +171,7 @@ class Plan:
             for number in SIGNALS:
                 signal.signal(number, signal.SIG_IGN)
             error.add_note(self._roll_back())
-            if kept := [str(each) for each in self._new_key_files if each.exists()]:
+            if kept := [str(each) for each in self._new_key_files if file_status.exists(each)]:
                 error.add_note(f"Only the new key remains, in {' and '.join(kept)}. The next run uses it.")
             raise
         finally:
@@ -214,11 +215,15 @@ class Plan:
         directories, account = data_disk.separate_directories(self._before), self._before.account
         for each in directories:
             checks.check_mounted(each)
-        directories = [each for each in directories if all(entry.name == "lost+found" for entry in each.glob("*"))]
+        directories = [
+            each
+            for each in directories
+            if all(entry.name == "lost+found" for entry in file_status.matching(each, "*"))
+        ]
         for directory in filter(None, [*sorted(directories), self._answers.backup_directory]):
             if checks.may_access(account, "-w", directory):
                 continue
-            text = f"Give {directory} to" if directory.exists() else f"Create {directory} for"
+            text = f"Give {directory} to" if file_status.exists(directory) else f"Create {directory} for"
             yield Step(
                 f"{text} the user {account.pw_name}",
                 partial(self._prepare_directory, directory, bool(generations(directory))),
@@ -241,9 +246,13 @@ class Plan:
             return
         (key_file, copy), account = self._answers.keys, self._before.account
         if "encryption.key_file" in self.settings and not checks.may_access(account, "-r", key_file):
-            text = f"Let the user {account.pw_name} read" if key_file.exists() else "Create the encryption key file"
+            text = (
+                f"Let the user {account.pw_name} read"
+                if file_status.exists(key_file)
+                else "Create the encryption key file"
+            )
             yield Step(f"{text} {key_file}", partial(encryption.provide_key_file, key_file, account.pw_gid))
-        if not copy.exists():
+        if not file_status.exists(copy):
             yield Step(f"Save a copy of the key file as {copy}", partial(encryption.save_copy, key_file, copy))
 
     def _service_steps(self) -> Iterator[Step]:
@@ -255,7 +264,7 @@ class Plan:
                 f"{key}: {'(removed)' if new is None else value_text(new)}" for key, new in self.settings.items()
             )
             yield Step("\n    ".join([f"Change {before.config_file}:", *lines]), self._write_configuration)
-        is_stale = not before.is_current or _UNFINISHED.exists()
+        is_stale = not before.is_current or file_status.exists(_UNFINISHED)
         if (drop_in := data_disk.changed_drop_in(before)) is not None:
             yield Step(
                 f"Write the service's data directories to {data_disk.DROP_IN}", partial(self._open_sandbox, drop_in)
@@ -328,7 +337,7 @@ class Plan:
     def _restart(self) -> None:
         self._has_touched_service = True
         try:
-            if data_disk.DROP_IN.exists():  # it may also come from an interrupted run
+            if file_status.exists(data_disk.DROP_IN):  # it may also come from an interrupted run
                 systemctl("daemon-reload")
             systemctl("restart", SERVICE)
             _wait_until(self._is_ready, _READY_SECONDS, "it does not respond with the new settings")
@@ -436,7 +445,7 @@ class Plan:
                 text = f"Write the recovery file {answers.recovery_file}"
                 yield Step(text, partial(recovery_file.write, *arguments))
         key_file = recovery_key_file(before.config_file)
-        if answers.drops_recovery_key and key_file.exists():
+        if answers.drops_recovery_key and file_status.exists(key_file):
             yield Step("Stop using the recovery file; the existing backups still need it", key_file.unlink)
 
     def _offsite_steps(self) -> Iterator[Step]:
@@ -473,7 +482,7 @@ class Plan:
             yield Step(f"Write {DROP_IN}", partial(write_drop_in, DROP_IN, content))
         for variable, path in systemd.FAILURE_DROP_INS.items():
             content = systemd.environment_text({variable: str(before.config_file)}).encode()
-            if (before.config_file != SYSTEM_FILE or path.exists()) and _content_of(path) != content:
+            if (before.config_file != SYSTEM_FILE or file_status.exists(path)) and _content_of(path) != content:
                 yield Step(f"Write {path}", partial(write_drop_in, path, content))
 
     def _backup_steps(self) -> Iterator[Step]:

@@ -39,6 +39,7 @@ from callfs.config.files import read_value
 from callfs.config.schema import ACME_DIRECTORY_URL, ACME_DOMAIN, EMAIL, Config
 from callfs.config.sources import UnreadableFile
 from callfs.offline.offsite.repository import ADDRESS, Repository
+from callfs.runtime import file_status
 
 _RENEW_SECONDS = 30 * 86_400
 _CERTIFICATES = f"""\
@@ -85,7 +86,9 @@ class Interview:
         self._config = installation.config
         self._ask, self._confirm = prompter.ask, prompter.confirm
         self._has_terminal = prompter.has_terminal
-        self._may_offer = prompter.is_interactive and options.restore is None and not systemd.DROP_IN.exists()
+        self._may_offer = (
+            prompter.is_interactive and options.restore is None and not file_status.exists(systemd.DROP_IN)
+        )
 
     def answers(self) -> Answers:
         """Ask all questions. On a cluster's node, those are the ones about backups."""
@@ -245,7 +248,7 @@ class Interview:
             return checks.check_password(password)
         # A node that does not respond is assumed to have a password if it has been set up before.
         has_password = self._installation.has_password
-        is_optional = systemd.DROP_IN.exists() if has_password is None else has_password
+        is_optional = file_status.exists(systemd.DROP_IN) if has_password is None else has_password
         if is_optional and (self._options.yes or not self._has_terminal):
             return None
         if not self._has_terminal:
@@ -265,7 +268,7 @@ class Interview:
     def _own_backup_directory(self) -> Path | None:
         present = self._installation.backup.environment.get("BACKUP_DIRECTORY")
         if not present:
-            present = NONE if systemd.DROP_IN.exists() else None
+            present = NONE if file_status.exists(systemd.DROP_IN) else None
         return self._backup_directory(present, present_store(self._config))
 
     def _backup_directory(self, present: str | None, store_id: str | None) -> Path | None:

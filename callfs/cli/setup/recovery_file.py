@@ -1,6 +1,5 @@
 """The recovery file, which the owner keeps away from the server. See :mod:`callfs.offline.saved_settings`."""
 
-import os
 import secrets
 from contextlib import suppress
 from pathlib import Path
@@ -22,6 +21,7 @@ from callfs.offline.saved_settings import (
     recovery_key_file,
 )
 from callfs.runtime.durable_files import replace_durably, sync_directory
+from callfs.runtime.file_status import exists, lexists
 
 
 class RecoveryFile(msgspec.Struct, frozen=True, kw_only=True):
@@ -73,7 +73,7 @@ def check_place(given: Path, installation: Installation, backups: Path | None) -
     if path.parent == installation.config_file.parent.resolve():
         raise WrongAnswer(f"{path} would be lost together with the configuration; choose another disk")
     key = read_recovery_key(installation.config_file)
-    if not os.path.lexists(path):
+    if not lexists(path):
         return path
     with suppress(WrongAnswer):
         if key is not None and read(path).fingerprint == key.fingerprint:
@@ -83,7 +83,7 @@ def check_place(given: Path, installation: Installation, backups: Path | None) -
 
 def is_current(path: Path, installation: Installation, backups: Path | None) -> bool:
     """Return whether the file exists and has the present settings."""
-    return path.exists() and read(path).settings == collect_settings(installation.load(), backups)
+    return exists(path) and read(path).settings == collect_settings(installation.load(), backups)
 
 
 def write(path: Path, installation: Installation, backups: Path | None) -> None:

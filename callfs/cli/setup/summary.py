@@ -15,6 +15,7 @@ from callfs.config.addresses import HostPort, tcp_address
 from callfs.config.schema import Config
 from callfs.offline.offsite.repository import ADDRESS, KEEP_ALL
 from callfs.offline.saved_settings import recovery_key_file
+from callfs.runtime.file_status import exists
 
 
 def summary(installation: Installation, answers: Answers, plan: Plan) -> Iterator[str]:
@@ -104,7 +105,7 @@ def _other_listeners(config: Config) -> Iterator[str]:
 
 
 def _secrets(installation: Installation, answers: Answers) -> Iterator[str]:
-    if answers.saves_settings and recovery_key_file(installation.config_file).exists():
+    if answers.saves_settings and exists(recovery_key_file(installation.config_file)):
         yield f"Keep {answers.recovery_file or 'the recovery file'} away from this machine and from the backups."
         yield "Without it, a restore on a new machine loses links, S3 keys, second factors and the settings."
     elif answers.backup_directory is None:

@@ -15,6 +15,7 @@ import click
 from callfs.cli.files.failures import EXPECTED_ERRORS, UsageFailure, hint
 from callfs.cli.syncing.task import Task
 from callfs.client import Client, ContentChanged, FileNotFound, NotADirectory, PreconditionFailed, SyncState
+from callfs.runtime import file_status
 from callfs.runtime.disk_check import state_directory
 from callfs.runtime.durable_files import replace_durably
 from callfs.runtime.portable import local_os, lock
@@ -112,7 +113,7 @@ class LocalStore:
             self._root = local_os.fstat(descriptor)
         elif not (
             self._root
-            and os.path.isdir(self._directory)
+            and file_status.is_directory(self._directory)
             and os.path.samestat(self._root, local_os.stat(self._directory))
         ):
             raise TakenOver(f"the target {self._directory} was moved, deleted or unmounted")
@@ -120,7 +121,7 @@ class LocalStore:
 
     def forget(self) -> bool:
         """See :meth:`StateStore.forget`."""
-        if exists := self._path.exists():
+        if exists := file_status.exists(self._path):
             self._lock()
             self._path.unlink()
         return exists

@@ -28,6 +28,7 @@ from callfs.cli.two_way.watch import Watch
 from callfs.client import FileNotFound
 from callfs.client.parallel import IN_FLIGHT
 from callfs.client.readers import LOCAL
+from callfs.runtime.file_status import exists
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -164,7 +165,7 @@ def _lacks_root(server: Server, request: Request) -> bool:
     try:
         entry = server.client.stat(server.locate(""))
     except FileNotFound:
-        if not os.path.exists(request.local):
+        if not exists(request.local):
             raise
         return True
     if not entry.is_directory:

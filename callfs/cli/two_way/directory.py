@@ -19,6 +19,7 @@ from callfs.cli.two_way.status import STATUS, Status, read_status
 from callfs.cli.two_way.trash import Trash, move_to_trash
 from callfs.runtime.disk_check import forget_disk, require_disk, state_directory
 from callfs.runtime.durable_files import make_directories, replace_durably
+from callfs.runtime.file_status import exists, is_directory
 
 _HANDOVER_SECONDS = 120
 _RESUME_SECONDS = 10
@@ -36,14 +37,14 @@ class SyncDirectory:
     def __init__(self, root: str, *, starts_anew: bool = False) -> None:
         if sys.getfilesystemencoding() != "utf-8":
             raise UsageFailure("file names must be in UTF-8; set LANG=C.UTF-8 or PYTHONUTF8=1")
-        if os.path.exists(root) and not os.path.isdir(root):
+        if exists(root) and not is_directory(root):
             raise UsageFailure(f"{root} is not a directory")
         self.root = root
         self._starts_anew = starts_anew
         self._database = os.path.join(root, DATABASE)
-        self.is_new = not os.path.exists(self._database)
+        self.is_new = not exists(self._database)
         require_disk(root)
-        if self.is_new and not starts_anew and _note_of(root).exists():
+        if self.is_new and not starts_anew and exists(_note_of(root)):
             raise halts.state_missing(root)
 
     @contextmanager
@@ -58,7 +59,7 @@ class SyncDirectory:
                 disk.check_features()
                 yield disk
             finally:
-                if self.is_new and not os.path.exists(self._database):
+                if self.is_new and not exists(self._database):
                     _remove_unused(self.root)
 
     @contextmanager
@@ -114,14 +115,14 @@ class SyncDirectory:
 
         No connection may be open, because closing the file would release its locks.
         """
-        if not os.path.exists(self._database):
+        if not exists(self._database):
             Path(self._database).touch()
         entry = disk.status(DATABASE)
         identity = 0 if entry is None else disk.identify(DATABASE, entry)
         return str(identity) if identity > 0 else ""
 
     def _leave_note(self) -> None:
-        if not (note := _note_of(self.root)).exists():
+        if not exists(note := _note_of(self.root)):
             make_directories(note.parent)
             replace_durably(note, os.fsencode(os.path.realpath(self.root)) + b"\n", 0o600)
 
@@ -147,9 +148,9 @@ def tidy(disk: Disk, state: State, observer: Observer, *, is_complete: bool) -> 
 def forget(root: str) -> bool:
     """Delete the state of a directory, but keep its trash. Return whether there was any."""
     note, database = _note_of(root), os.path.join(root, DATABASE)
-    was_known = note.exists() or os.path.exists(database)
+    was_known = exists(note) or exists(database)
     with ExitStack() as stack:
-        if os.path.isdir(os.path.join(root, STAGED)):
+        if is_directory(os.path.join(root, STAGED)):
             stack.enter_context(locked(root, STATE))
             stack.enter_context(locked(root, TURN))
             disk = Disk(root)

@@ -21,6 +21,7 @@ from callfs.cli.two_way import halts
 from callfs.cli.two_way.identity import read_identity
 from callfs.cli.two_way.planning.values import DIRECTORY, UNMEASURED, LocalEntry, weak_identity
 from callfs.client.local_modes import is_private_mode
+from callfs.runtime.file_status import exists
 from callfs.runtime.mounts import read_mounts
 
 STATE = ".callfs-sync"
@@ -122,7 +123,7 @@ class Disk:
         :param names: the only entries to look up.
         """
         entries: dict[str, LocalEntry | Exception] = {}
-        if self._identity is None and not os.path.exists(self.root):  # in the dry run of a new sync
+        if self._identity is None and not exists(self.root):  # in the dry run of a new sync
             return 0, entries
         with self._open(path, os.O_DIRECTORY) as descriptor:
             own = os.fstat(descriptor)
@@ -268,10 +269,10 @@ class Disk:
 
 
 def _find_name_key(root: str) -> Callable[[str], str] | None:
-    if os.path.exists(os.path.join(root, STATE.upper())):
+    if exists(os.path.join(root, STATE.upper())):
         return fold
     # Case-sensitive APFS still ignores the Unicode form, and so does ZFS with its normalization property.
-    return _decomposed if os.path.exists(os.path.join(root, _decomposed(FORM_PROBE))) else None
+    return _decomposed if exists(os.path.join(root, _decomposed(FORM_PROBE))) else None
 
 
 def _decomposed(name: str) -> str:

@@ -15,6 +15,7 @@ from callfs.cli.files.common import local_time, print_json, printable, utc_time
 from callfs.cli.output import count_text
 from callfs.cli.two_way.disk import DATABASE, STATE
 from callfs.cli.two_way.locks import TURN, is_locked
+from callfs.runtime.file_status import exists
 
 STATUS = f"{STATE}/status.json"
 REFRESH_SECONDS = 60
@@ -77,7 +78,7 @@ def write_status(root: str, status: Status) -> None:
 
 def show_status(root: str, *, as_json: bool) -> bool:
     """Print the status of a directory's sync, and return whether all is well."""
-    if not os.path.exists(os.path.join(root, DATABASE)):
+    if not exists(os.path.join(root, DATABASE)):
         raise FileNotFoundError(
             f"{root} has no two-way sync; give the top of a synced directory, and mount its disk"
         )

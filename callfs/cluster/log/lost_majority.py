@@ -22,6 +22,7 @@ from callfs.raft.membership import Member, Membership, decode_membership, encode
 from callfs.raft.messages import Entry, EntryKind
 from callfs.raft.types import HardState, PersistedState, SnapshotMeta, Write, reconcile_with_state
 from callfs.runtime.failpoints import Failpoint, no_failpoint
+from callfs.runtime.file_status import exists
 
 
 class NothingToRecover(Exception):
@@ -83,7 +84,7 @@ class Recovery:
         :raises NothingToRecover: the node has no cluster, or is already its only voter.
         :raises callfs.cluster.log.file.LogUnusable: the daemon is running, or the log is damaged.
         """
-        if not (self._directory / FILE_NAME).exists():
+        if not exists(self._directory / FILE_NAME):
             return self._survivor(None, self._reconcile(PersistedState()))
         log = LogFile(self._directory, self._node_id)
         stored = log.open(self._token_bytes)

@@ -17,6 +17,7 @@ from callfs.cluster.snapshots.sender import SnapshotObserver, chunk_checksum
 from callfs.cluster.transport.connection import RequestDeclined
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.disk_space import is_disk_full_error
+from callfs.runtime.file_status import exists
 
 INCOMING_DIRECTORY = "incoming"
 """The subdirectory of ``raft.data_dir`` for partially received snapshots."""
@@ -167,7 +168,7 @@ class SnapshotReceiver:
         for other in self._directory.iterdir():
             if other != path:
                 other.unlink()
-        size = path.stat().st_size if path.exists() else 0
+        size = path.stat().st_size if exists(path) else 0
         if size > offer.size:
             path.unlink()
             return 0
@@ -182,7 +183,7 @@ class SnapshotReceiver:
 
 def _sync_and_verify(path: Path, offer: Offer) -> bool:
     """Make the file durable, and return whether its digest matches the offer."""
-    if offer.size == 0 or not path.exists():
+    if offer.size == 0 or not exists(path):
         return False
     digest = hashlib.sha256()
     with path.open("rb+") as file:

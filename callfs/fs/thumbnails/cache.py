@@ -25,6 +25,7 @@ from twisted.logger import Logger
 
 from callfs.encryption.keys import Key
 from callfs.encryption.messages import MessageDamaged, context_of, decrypt, encrypt
+from callfs.runtime.file_status import exists
 
 FILE_NAME = "thumbnail-cache.sqlite3"
 MAX_MEMORY_BYTES = 32 << 20
@@ -140,7 +141,7 @@ class Cache:
 
     def _work_or_delete[T](self, work: Callable[[sqlite3.Connection], T | None]) -> T | None:
         """Return the result of some work. Without a result, delete the database, or fail if it remains."""
-        if (self._path is None or self._path.exists()) and (result := self._in_transaction(work)) is not None:
+        if (self._path is None or exists(self._path)) and (result := self._in_transaction(work)) is not None:
             return result
         with self._lock:  # the cache is disabled, missing or failing
             self._disconnect()
@@ -168,7 +169,7 @@ class Cache:
 
     def _stored_key_number(self) -> int | None:
         """Return the key number of the closed database, or ``None`` if it has no file."""
-        if self._path is None or not self._path.exists():
+        if self._path is None or not exists(self._path):
             return None
         with closing(sqlite3.connect(self._path, timeout=0)) as connection:
             connection.execute("PRAGMA locking_mode = EXCLUSIVE")
@@ -183,7 +184,7 @@ class Cache:
     def release_space(self, is_urgent: bool) -> None:
         """Delete the database if the disk is short of space, or if a write has already been refused."""
         with self._lock, suppress(OSError):
-            if self._path is not None and self._path.exists() and (is_urgent or not self._has_space()):
+            if self._path is not None and exists(self._path) and (is_urgent or not self._has_space()):
                 self._disconnect()
                 self._delete()
 
@@ -219,7 +220,7 @@ class Cache:
     def _connect(self) -> sqlite3.Connection:
         key = self.encryption_key  # another thread sets it
         # An operator may have deleted the file.
-        if _number(key) != _number(self._key) or (self._path is not None and not self._path.exists()):
+        if _number(key) != _number(self._key) or (self._path is not None and not exists(self._path)):
             self._disconnect()
         if self._connection is None:
             if self._path is not None and self._stored_key_number() != _number(key):

@@ -4,6 +4,7 @@ import fcntl
 import os
 from pathlib import Path
 
+from callfs.runtime.file_status import exists
 from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import Finding, warning
 
@@ -15,7 +16,7 @@ def conversion_record(config_file: Path) -> Path:
 
 def check_conversion(config_file: Path | None) -> list[Finding]:
     """Return a finding if a conversion has begun, and no command is working on it."""
-    if config_file is None or not os.path.exists(conversion_record(config_file)) or _is_running(config_file):
+    if config_file is None or not exists(conversion_record(config_file)) or _is_running(config_file):
         return []
     text = "the conversion to a cluster is unfinished, so the scheduled backup may not cover the cluster"
     step = "run callfs cluster init --convert again, as root"

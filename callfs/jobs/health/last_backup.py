@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from callfs.config.schema import Config
 from callfs.jobs.health.arrays import is_on_other_disk
 from callfs.runtime.durable_files import replace_durably
+from callfs.runtime.file_status import exists
 
 Scope = Literal["node", "cluster"]
 S3Choice = Literal["include", "exclude", "default"]
@@ -98,7 +99,7 @@ def record_backup(config: Config, backup: LastBackup, *, is_scheduled: bool = Fa
     if (directory := record_directory(config)) is None:
         return
     destination = Path(backup.destination)
-    is_external = destination.exists() and is_on_other_disk(destination, config.data_paths())
+    is_external = exists(destination) and is_on_other_disk(destination, config.data_paths())
     if not is_scheduled:
         _preserve_failure(config, directory, destination.parent)
         backup = replace(backup, last_scheduled=last_scheduled(read_backups(config, backup.store_id)))

@@ -21,6 +21,7 @@ from callfs.jobs.health.second_copy import check_second_copies
 from callfs.jobs.health.trial import check_trial
 from callfs.runtime.copy_on_write import btrfs_of, has_no_cow
 from callfs.runtime.disk_space import DiskState, describe_free_space, disk_state
+from callfs.runtime.file_status import is_directory
 from callfs.runtime.mounts import is_sandboxed
 from callfs.runtime.quantities import size_text
 from callfs.storage.finding_codes import Code, Kind, about
@@ -62,14 +63,20 @@ def machine_id() -> str:
 
 
 def _directories(config: Config) -> list[Path]:
-    return list(dict.fromkeys(path if path.is_dir() else path.parent for path in config.data_paths()))
+    return list(dict.fromkeys(path if os.path.isdir(path) else path.parent for path in config.data_paths()))
 
 
 def check_directories(config: Config) -> Iterator[Finding]:
     """Check the permissions and free space of the data directories."""
     for directory in _directories(config):
         subject = about(Kind.DIRECTORY, str(directory))
-        if not directory.is_dir():
+        try:
+            is_present = is_directory(directory)
+        except OSError as error:
+            step = "check its disk, and that the daemon's user may enter each directory above it"
+            yield warning(Code.DIRECTORY_DENIED, subject, f"it is inaccessible: {error.strerror}", step)
+            continue
+        if not is_present:
             step = "check that its disk is mounted. A new node creates the last path component itself"
             yield warning(Code.DIRECTORY_MISSING, subject, "it does not exist", step)
         elif is_sandboxed(directory):

@@ -16,6 +16,7 @@ from callfs.jobs.health import second_copy
 from callfs.jobs.health.last_backup import record_directory
 from callfs.jobs.health.second_copy import SecondCopy
 from callfs.runtime.durable_files import replace_durably
+from callfs.runtime.file_status import matching
 from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import Finding, Verdict, time_text
 
@@ -67,7 +68,7 @@ def record_paths(config: Config) -> list[Path]:
     """Return the records of all repositories."""
     if (directory := record_directory(config)) is None:
         return []
-    return sorted(directory.glob(_PREFIX + "?" * 8))
+    return matching(directory, _PREFIX + "?" * 8)
 
 
 def read_record(path: Path | None) -> OffsiteRecord | None:

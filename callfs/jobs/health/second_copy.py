@@ -13,6 +13,7 @@ import msgspec
 
 from callfs.config.schema import Config
 from callfs.jobs.health.last_backup import record_directory, write_beside_data
+from callfs.runtime.file_status import exists, matching
 from callfs.storage.finding_codes import Code, Kind, Subject, about
 from callfs.storage.findings import Finding, Verdict
 
@@ -47,14 +48,14 @@ def record_second_copy(config: Config, backups: Path, found: SecondCopy | None) 
     path = directory / (_PREFIX + hashlib.sha256(os.fsencode(backups.resolve())).hexdigest()[:8])
     if found is not None:
         write_beside_data(path, found)
-    elif path.exists():
+    elif exists(path):
         path.unlink()
 
 
 def record_paths(config: Config) -> list[Path]:
     """Return the records of all directories."""
     directory = record_directory(config)
-    return [] if directory is None else sorted(directory.glob(_PREFIX + "?" * 8))
+    return [] if directory is None else matching(directory, _PREFIX + "?" * 8)
 
 
 def check_second_copies(config: Config) -> list[Finding]:

@@ -30,6 +30,7 @@ from callfs.metadata.sqlite.readers import Lookups, Readers
 from callfs.metadata.sqlite.writer import report_fault
 from callfs.raft.membership import OLDEST_VERSION
 from callfs.runtime.deferreds import returns_deferred
+from callfs.runtime.file_status import exists
 from callfs.runtime.ipc import IpcCall, IpcHandlers
 from callfs.telemetry.metrics import Metrics
 lazy from callfs.metadata.raft.state_machine import MetadataState
@@ -283,7 +284,7 @@ class SharedState:
                 connection = file.reader(may_wait)
                 connection.execute("SELECT applied_index FROM raft_state").fetchall()
             finally:
-                if not path.exists():
+                if not exists(path):
                     if connection is not None:
                         connection.close()
                     self.reactor.callFromThread(self._on_state_removed, name)
@@ -303,7 +304,7 @@ class SharedState:
 
     def close_if_removed(self) -> None:
         """Close a replaced state even if no reads arrive, because it occupies disk space while it is open."""
-        if self.readers is not None and not (self._directory / self.file_name).exists():
+        if self.readers is not None and not exists(self._directory / self.file_name):
             self.close_readers()
 
     def _on_state_removed(self, name: str) -> None:

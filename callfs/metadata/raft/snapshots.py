@@ -22,6 +22,7 @@ from callfs.metadata.sqlite import statements
 from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.metadata.sqlite.queries import get_content
 from callfs.runtime.durable_files import make_directories, sync_path
+from callfs.runtime.file_status import matching
 
 InThread = Callable[[Callable[[], bytes]], Deferred[bytes]]
 """A function that runs a blocking callable in a thread."""
@@ -130,7 +131,7 @@ class SnapshotDirectory:
 
     def clean(self) -> None:
         """Remove unfinished snapshots. Must not run while a snapshot is being created."""
-        for path in self._directory.glob(f"*{_UNFINISHED}*"):
+        for path in matching(self._directory, f"*{_UNFINISHED}*"):
             path.unlink(missing_ok=True)
 
     def create(self, file: DatabaseFile, in_thread: InThread) -> ISnapshot:
@@ -173,6 +174,6 @@ class SnapshotDirectory:
         return meta
 
     def _remove_old(self) -> None:
-        snapshots = sorted(self._directory.glob("*.sqlite3"))
+        snapshots = matching(self._directory, "*.sqlite3")
         for path in snapshots[: max(0, len(snapshots) - self._retained)]:
             path.unlink(missing_ok=True)

@@ -26,6 +26,7 @@ from callfs.raft.membership import NO_MEMBERSHIP, Membership
 from callfs.runtime.copy_on_write import set_copy_on_write
 from callfs.runtime.durable_files import make_directories, sync_path
 from callfs.runtime.failpoints import Failpoint, no_failpoint
+from callfs.runtime.file_status import is_file, matching
 
 STATE_DIRECTORY = "state"
 _POINTER = "current"
@@ -225,7 +226,7 @@ class StateDirectory:
             name = (self.directory / _POINTER).read_text("ascii").strip()
         except FileNotFoundError:
             return None
-        if not (self.directory / name).is_file():
+        if not is_file(self.directory / name):
             raise StateUnusable(
                 f"the state {self.directory / name} is missing although {self.directory / _POINTER} points to it; "
                 "restore it, or remove this node from the cluster, empty its raft.data_dir, and join it again"
@@ -245,7 +246,7 @@ class StateDirectory:
 
     def _remove_others(self, name: str) -> None:
         """Remove the files left by a crash during a replacement."""
-        for path in self.directory.glob("state-*.sqlite3*"):
+        for path in matching(self.directory, "state-*.sqlite3*"):
             if not path.name.startswith(name):
                 path.unlink(missing_ok=True)
 

@@ -20,6 +20,7 @@ from callfs.metadata.sqlite.statements import ADD_TOP, ENCRYPTED_SCHEMA, FORMAT_
 from callfs.metadata.sqlite.upgrade import FORMAT_1, upgrade
 from callfs.runtime.copy_on_write import set_copy_on_write
 from callfs.runtime.durable_files import sync_path
+from callfs.runtime.file_status import exists, is_directory
 from callfs.runtime.sqlite_wal import commits_in_log, first_lost_frame
 
 APPLICATION_ID = 0x43414C46
@@ -116,7 +117,7 @@ class DatabaseFile:
 
         :raises callfs.metadata.interfaces.WrongStore: the database does not exist.
         """
-        if expected_id is not None and not self.path.exists():
+        if expected_id is not None and not exists(self.path):
             raise self._wrong_store(expected_id, None)
 
     def prepare(self, token_bytes: TokenBytes, expected_id: str | None = None, with_indexes: bool = True) -> None:
@@ -143,11 +144,11 @@ class DatabaseFile:
         :raises StoreUnusable: a specific error where SQLite would only report "unable to open database file".
         """
         directory = self.path.absolute().parent
-        if not directory.is_dir():
+        if not is_directory(directory):
             raise StoreUnusable(f"the database directory {directory} doesn't exist; create it")
         if os.statvfs(directory).f_flag & os.ST_RDONLY:
             self.is_unwritable = self.read_only = True
-        if not self.read_only and not os.path.exists(self.path):
+        if not self.read_only and not exists(self.path):
             set_copy_on_write(directory, False)
         try:
             flags = (os.O_RDONLY if self.read_only else os.O_RDWR | os.O_CREAT) | os.O_CLOEXEC

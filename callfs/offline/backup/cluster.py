@@ -28,6 +28,7 @@ from callfs.offline.catalog import File, blobs_needed
 from callfs.offline.generation import CLUSTER, history
 from callfs.offline.reporting import CommandFailed
 from callfs.runtime.deferreds import returns_deferred
+from callfs.runtime.file_status import exists
 from callfs.runtime.in_flight import map_in_order
 from callfs.storage.context import StorageContext
 
@@ -105,12 +106,12 @@ class ClusterBackup(UnfinishedBackup):
         self._begin()
         for digest in self._prefetched.digests():
             leftover = self._prefetched.path(digest.id)
-            is_inherited = not self._is_due(digest.id) and self._earlier[0].path(digest.id).exists()
+            is_inherited = not self._is_due(digest.id) and os.path.lexists(self._earlier[0].location(digest.id))
             if is_inherited or not self._prefetched.is_intact(digest):
                 leftover.unlink()
         for previous in self._earlier[: self._has_same_key()]:
             for digest in previous.digests():
-                if self._schedule.is_due(digest.id) and not self._prefetched.path(digest.id).exists():
+                if self._schedule.is_due(digest.id) and not exists(self._prefetched.path(digest.id)):
                     self._verify_previous(digest, self._prefetched)
 
     def _has_same_key(self) -> bool:

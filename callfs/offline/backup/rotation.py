@@ -39,6 +39,7 @@ from callfs.offline.lines import acting_as, may_expire
 from callfs.offline.reporting import SILENT, Reporter
 from callfs.runtime.disk_space import is_disk_full_error
 from callfs.runtime.durable_files import sync_directory
+from callfs.runtime.file_status import is_symlink, matching
 from callfs.runtime.quantities import count_text
 
 
@@ -167,7 +168,7 @@ def prune_backups(
     :param continued: a node whose earlier backups the series continues, because it has grown into the cluster.
     :raises OSError: a backup could not be removed.
     """
-    for leftover in directory.glob("*.going"):
+    for leftover in matching(directory, "*.going"):
         # It may belong to another node, which may be removing it right now.
         shutil.rmtree(leftover, ignore_errors=True)
     if not (found := history(directory, instance_id, store_id)):
@@ -259,7 +260,7 @@ def _remove(generation: Path) -> None:
     try:
         generation = generation.rename(generation.with_name(f"{generation.name}.going"))
     except OSError as error:
-        if not is_disk_full_error(error) or generation.is_symlink():
+        if not is_disk_full_error(error) or is_symlink(generation):
             raise
         (generation / METADATA).unlink(missing_ok=True)
     sync_directory(os.path.realpath(generation.parent))

@@ -20,6 +20,7 @@ from urllib.parse import quote
 from callfs.offline.generation import DAMAGE_MARK, MANIFEST, UNFINISHED, history
 from callfs.runtime.durable_files import sync_directory
 from callfs.runtime.file_owner import copy_owner
+from callfs.runtime.file_status import lexists
 
 _RING = 1 << 32
 
@@ -87,7 +88,7 @@ class VerificationSchedule:
         return None
 
     def _is_marked(self) -> bool:
-        return self._previous is not None and os.path.lexists(self._previous / DAMAGE_MARK)
+        return self._previous is not None and lexists(self._previous / DAMAGE_MARK)
 
 
 def mark_damaged(generation: Path) -> None:

@@ -13,6 +13,7 @@ from callfs.offline.catalog import Inventory
 from callfs.offline.content import Chunks, ContentReader, ContentUnreadable
 from callfs.offline.generation import CLUSTER, MANIFEST, NoBackup, generations, read_manifest
 from callfs.offline.keys import confirm_backup
+from callfs.runtime.file_status import is_file
 
 
 class Found(NamedTuple):
@@ -90,7 +91,7 @@ class BackupSearch:
     def _backups(self) -> Iterator[Path]:
         for directory in self._directories:
             try:
-                if (directory / MANIFEST).is_file():
+                if is_file(directory / MANIFEST):
                     yield directory
                 elif found := generations(directory):
                     yield from found

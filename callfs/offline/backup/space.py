@@ -18,6 +18,7 @@ from callfs.offline.blob_tree import BlobTree
 from callfs.offline.generation import BLOBS, CLUSTER, METADATA, About, Periods, history, read_manifest
 from callfs.offline.lines import acting_as, may_expire
 from callfs.runtime.disk_space import free_bytes, is_disk_full_error
+from callfs.runtime.file_status import exists
 from callfs.runtime.quantities import count_text, size_text
 
 _WARNING_RUNS = 2
@@ -174,4 +175,4 @@ def _files(directory: Path) -> Iterator[tuple[str, os.stat_result]]:
 
 
 def _free(directory: Path) -> int:
-    return free_bytes(directory if directory.exists() else directory.parent)
+    return free_bytes(directory if exists(directory) else directory.parent)

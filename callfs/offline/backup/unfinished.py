@@ -50,6 +50,7 @@ from callfs.runtime.disk_check import DiskNotMounted, require_disk
 from callfs.runtime.disk_space import is_disk_full_error
 from callfs.runtime.durable_files import make_directories, sync_directory
 from callfs.runtime.file_owner import copy_owner
+from callfs.runtime.file_status import exists, is_directory, is_symlink, matching
 
 _PREFETCH_DIRECTORY = "early"
 """The directory for blobs that are collected before the metadata export shows which ones are referenced."""
@@ -208,8 +209,8 @@ class UnfinishedBackup:
             require_disk(self._directory, self._root, remember=True)
         except DiskNotMounted as error:
             raise CommandFailed(f"{error}. Nothing was backed up") from None
-        if not self._directory.exists():
-            if not self._directory.parent.is_dir():
+        if not exists(self._directory):
+            if not is_directory(self._directory.parent):
                 raise CommandFailed(
                     f"{self._directory.parent} does not exist; check that its disk is mounted, or create it. "
                     "Nothing was backed up"
@@ -241,13 +242,13 @@ class UnfinishedBackup:
         for blob_id in self._blobs.names():
             self._prefetched.add_unverified(blob_id, [self._blobs.path(blob_id)])
         for leftover in self.unfinished.iterdir():
-            if not leftover.is_dir():
+            if not is_directory(leftover):
                 leftover.unlink()
             elif leftover != self._prefetched.directory:
                 shutil.rmtree(leftover)
         usable = {*self.keys.keyring.confirmed, self.keys.number}  # plaintext only in a plaintext backup
-        for leftover in self._prefetched.directory.glob("*/*"):
-            if key_of(name_in(leftover)) not in usable and not leftover.is_dir():
+        for leftover in matching(self._prefetched.directory, "*/*"):
+            if key_of(name_in(leftover)) not in usable and not is_directory(leftover):
                 leftover.unlink()
         self._schedule = VerificationSchedule(self._directory, self._instance_id, self.verify_every)
 
@@ -315,8 +316,8 @@ def _try_lock(descriptor: int, path: Path) -> bool:
 
 def remove_symlinks(path: Path) -> None:
     """Remove all symbolic links from a tree. A backup creates none, and would write and delete through them."""
-    if path.is_symlink():
+    if is_symlink(path):
         path.unlink()
-    elif path.is_dir():
+    elif is_directory(path):
         for each in path.iterdir():
             remove_symlinks(each)

@@ -31,6 +31,7 @@ from callfs.offline.generation import (
 from callfs.offline.keys import confirm_backup
 from callfs.offline.reporting import SILENT, Reporter, Total
 from callfs.offline.saved_settings import settings_digest
+from callfs.runtime.file_status import exists
 from callfs.runtime.quantities import count_text
 
 
@@ -46,7 +47,7 @@ def check_origin(generation: Path, manifest: About, inventory: Inventory) -> Non
         return
     # The blobs in a diskless node's backup come from the bucket.
     had_disk = any(each.id == manifest.instance_id and each.root_id for each in inventory.instances)
-    if not (generation / IDENTITY).exists() and not (had_disk and (generation / BLOBS).exists()):
+    if not exists(generation / IDENTITY) and not (had_disk and exists(generation / BLOBS)):
         if inventory.has_blobs:
             raise NoBackup(f"{generation} is incomplete: {BLOBS} and {IDENTITY} are missing")
         return
@@ -83,7 +84,7 @@ def verify_backups(
     :raises NoBackup: there is no backup.
     :raises callfs.errors.KeysUnusable: a key of one of the backups is missing or wrong. The others were verified.
     """
-    is_single = (directory / MANIFEST).exists() or (directory / METADATA).exists()
+    is_single = exists(directory / MANIFEST) or exists(directory / METADATA)
     found = [directory] if is_single else generations(directory)
     if not found:
         raise NoBackup(f"there is no completed backup in {directory}")
@@ -202,7 +203,7 @@ class _Verifier:
             inode = file.inode
             assert inode.blob is not None
             names = [tree.name_of(each.sha256.hex()) for each in inode.blob.stored_blobs()]
-            unusable = [name for name in names if name in failed or not tree.path(name).exists()]
+            unusable = [name for name in names if name in failed or not os.path.exists(tree.path(name))]
             if shortfall := max(0, blobs_needed(inode.blob) - len(names) + len(unusable)):
                 unusable.sort(key=lambda name: name not in failed)
                 failed.update(unusable[:shortfall] or [inode.blob.id])

@@ -31,6 +31,7 @@ from callfs.offline.offsite.restic import Restic, ResticFailed
 from callfs.offline.offsite.snapshots import Snapshot
 from callfs.offline.reporting import SILENT, CommandFailed, Reporter, Total
 from callfs.runtime.durable_files import sync_directory
+from callfs.runtime.file_status import exists, is_directory, matching
 from callfs.runtime.quantities import size_text
 
 _FETCHING = "fetching"
@@ -43,7 +44,7 @@ _OLDER_HINT = "Name an older one with --snapshot"
 def fetch_description(restic: Restic, snapshot: Snapshot, directory: Path) -> None:
     """Download only a backup's small files, so that a wrong key costs no full download."""
     _restore(restic, snapshot, directory, _DESCRIPTION)
-    if not (directory / MANIFEST).exists():
+    if not exists(directory / MANIFEST):
         raise NoBackup(f"the manifest of the snapshot {snapshot} is damaged. {_OLDER_HINT}")
 
 
@@ -155,12 +156,12 @@ class Download:
     def _replace_earlier_download(self) -> None:
         """Remove an earlier attempt, except for what can be verified. Another snapshot shares most blobs."""
         for other in set(self.generation.parent.iterdir()) - {self.generation}:
-            if (other / BLOBS).is_dir() and not (self.generation / BLOBS).exists():
+            if is_directory(other / BLOBS) and not exists(self.generation / BLOBS):
                 (other / BLOBS).rename(self.generation / BLOBS)
-            if other.is_dir():
+            if is_directory(other):
                 shutil.rmtree(other)
         for pattern in _DESCRIPTION:
-            for file in self.generation.glob(pattern):
+            for file in matching(self.generation, pattern):
                 file.unlink()
 
     def _scan(self) -> Inventory:

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from callfs.config.encodings import UnknownEncoding, to_utf8
 from callfs.offline.reporting import CommandFailed
+from callfs.runtime.file_status import is_file
 
 ADDRESS, PASSWORD, CA_FILE = "RESTIC_REPOSITORY", "RESTIC_PASSWORD", "RESTIC_CACERT"
 PASSWORD_FILE = f"{PASSWORD}_FILE"
@@ -118,7 +119,7 @@ def with_files_beside(variables: Mapping[str, str], file: Path) -> dict[str, str
     found = dict(variables)
     for name in COPIED_FILES.keys() & variables.keys():
         beside = file.absolute().parent / os.path.basename(variables[name])
-        if not os.path.exists(variables[name]) and beside.is_file():
+        if not os.path.exists(variables[name]) and is_file(beside):
             found[name] = str(beside)
     return found
 

@@ -12,6 +12,7 @@ from callfs.offline.offsite import messages
 from callfs.offline.offsite.restic import Restic, ResticFailed
 from callfs.offline.offsite.snapshots import Snapshot, parse_snapshots, tags_for
 from callfs.offline.reporting import SILENT, CommandFailed, Reporter
+from callfs.runtime.file_status import exists
 
 _MAX_SHARES = 256
 """The largest number of parts into which restic divides a check."""
@@ -36,11 +37,49 @@ class Sent(NamedTuple):
 
 
 def list_snapshots(restic: Restic, report: Reporter = SILENT) -> list[Snapshot]:
-    """Return the snapshots of CallFS. This needs only read access."""
-    snapshots = parse_snapshots(restic.run("snapshots", "--json", "--no-lock"))
-    if re.search("ignoring|could not load", restic.warnings, re.IGNORECASE):
-        report.warn(f"Warning: restic has skipped a snapshot, which may be the newest: {restic.warnings}.")
-    return snapshots
+    """Return the snapshots of CallFS, and warn of those that cannot be read. This needs only read access."""
+    listing, errors = _list_readable(restic)
+    if damage := _describe_damaged_snapshots(restic, errors):
+        report.warn(f"Warning: {damage}. A damaged snapshot is skipped, although it may be the newest.")
+    elif re.search("ignoring|could not load", errors, re.IGNORECASE):
+        report.warn(f"Warning: restic has skipped a snapshot, which may be the newest: {restic.summarize(errors)}.")
+    return parse_snapshots(listing)
+
+
+def _list_readable(restic: Restic) -> tuple[str, str]:
+    """
+    Return restic's list of the snapshots, and its messages about those that it lacks.
+
+    An older restic skips a damaged snapshot. A newer one fails, and is then asked for the others by ID.
+    """
+    ids: list[str] = []
+    errors = ""
+    while True:
+        try:
+            return restic.run("snapshots", "--json", "--no-lock", *ids), errors + restic.warnings
+        except ResticFailed as error:
+            damaged = messages.damaged_snapshots(error.errors)
+            if not damaged or (ids and not any(each.startswith(damaged) for each in ids)):
+                raise
+            errors += error.errors
+        ids = [each for each in ids or _snapshot_ids(restic) if not each.startswith(damaged)]
+        if not ids:
+            return "[]", errors
+
+
+def _snapshot_ids(restic: Restic) -> list[str]:
+    return restic.run("list", "snapshots", "--no-lock", "--quiet").split()
+
+
+def _describe_damaged_snapshots(restic: Restic, errors: str) -> str:
+    """Name the snapshots whose files restic has reported as damaged, and the remedy. Return nothing if none is."""
+    damaged = messages.damaged_snapshots(errors)
+    ids = [each for each in _snapshot_ids(restic) if each.startswith(damaged)] if damaged else []
+    # An older restic has no command that removes such a snapshot.
+    return "; ".join(
+        f"the snapshot {each[:8]} is damaged, so delete the file snapshots/{each} from the repository"
+        for each in sorted(ids)
+    )
 
 
 def send(restic: Restic, generation: Path, new: Snapshot, parent: Snapshot | None) -> Sent:
@@ -66,7 +105,7 @@ def send(restic: Restic, generation: Path, new: Snapshot, parent: Snapshot | Non
     except ResticFailed as error:
         _discard(restic, _summary(error.output))  # restic saves a snapshot even if it could not read some files
         raise
-    if not generation.exists():
+    if not exists(generation):
         _discard(restic, summary)
         raise CommandFailed(f"{generation} was removed while it was being sent")
     if not summary.get("snapshot_id"):
@@ -106,7 +145,7 @@ def check(restic: Restic, number: int, shares: int) -> None:
         restic.run("check", *options)
     except ResticFailed as error:
         if messages.shows_damage(error.errors):
-            raise RepositoryDamaged(str(error)) from None
+            raise RepositoryDamaged(_describe_damaged_snapshots(restic, error.errors) or str(error)) from None
         raise
 
 

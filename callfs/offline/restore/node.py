@@ -13,6 +13,7 @@ from callfs.offline.reporting import CommandFailed
 from callfs.offline.restore.base import Restore
 from callfs.offline.restore.target import NOTHING_RESTORED, PAGE_SIZE, RestoreTarget
 from callfs.offline.store_files import move_stale_wal_aside
+from callfs.runtime.file_status import exists
 from callfs.runtime.quantities import count_text
 
 
@@ -123,7 +124,7 @@ class NodeRestore(Restore):
 
 def changes_shape(config: Config, generation: Path) -> bool:
     """Return whether a node's backup is restored from a disk to a diskless node, or the reverse."""
-    return (generation / IDENTITY).exists() != (config.backend.localfs_root_path is not None)
+    return exists(generation / IDENTITY) != (config.backend.localfs_root_path is not None)
 
 
 def _target(config: Config, generation: Path, manifest: About, keys: Keyring) -> RestoreTarget | None:

@@ -18,6 +18,7 @@ from callfs.offline.reporting import CommandFailed, Total
 from callfs.offline.restore.cluster_content import ClusterContent
 from callfs.runtime.durable_files import replace_durably, sync_directory
 from callfs.runtime.file_owner import intended_owner
+from callfs.runtime.file_status import exists
 
 NOTHING_RESTORED = (
     "nothing was restored: the metadata store already has its metadata, and none of the content that it references "
@@ -146,7 +147,7 @@ class RestoreTarget:
     def finish(self) -> None:
         """Make the data durable, then write the directory's identity. A daemon does not use it until then."""
         assert self._descriptor is not None
-        if self._blobs.directory.exists() and (self.restored.count or self._is_resumed):
+        if exists(self._blobs.directory) and (self.restored.count or self._is_resumed):
             sync_tree(self._blobs.directory, self._descriptor)
             sync_directory(str(self._path))
         replace_durably(self._path / "identity.json", format_identity(self._identity))

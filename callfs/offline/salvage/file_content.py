@@ -42,6 +42,7 @@ from callfs.offline.salvage.remains import BLOB_INDEX, Remains, scratch_database
 from callfs.offline.salvage.survey import MAX_READ_BYTES, LocalDisk, NodeDisk
 from callfs.paths import is_hidden
 from callfs.runtime.durable_files import sync_path
+from callfs.runtime.file_status import exists
 
 _FIXED_PLACES = {0: INLINE_KIND, -1: S3_KIND, -2: ERASURE_KIND}
 _ANY_FILE = replace(ROOT_INODE, id="1" * 32, path="/file", type=InodeType.FILE, content_id="")
@@ -113,7 +114,7 @@ class ContentFinder:
         if number in _FIXED_PLACES:
             return placement(_FIXED_PLACES[number], None, layout)
         rows = self._remains.find("places", number)
-        is_own = not rows and is_blob_id(blob_id) and self._own.blobs.path(blob_id).exists()
+        is_own = not rows and is_blob_id(blob_id) and exists(self._own.blobs.path(blob_id))
         return placement(LOCAL_KIND, self._own.instance.id if is_own else rows[0][2])
 
     def is_on_disks(self, blob: BlobRef) -> bool:

@@ -41,6 +41,7 @@ from callfs.offline.salvage.remains import Remains, is_exported
 from callfs.raft.membership import Membership
 from callfs.raft.messages import Entry, EntryKind
 from callfs.runtime.durable_files import make_directories, replace_durably, sync_path
+from callfs.runtime.file_status import exists, is_file, matching
 from callfs.runtime.sqlite_wal import first_lost_frame
 
 REPORT = "salvage-report.txt"
@@ -64,12 +65,12 @@ class Original:
 
     def _database(self, directory: Path) -> Path | None:
         path = current_state(directory) if self._config.raft_metadata else directory / self._path.name
-        return path if path is not None and path.is_file() else None
+        return path if path is not None and is_file(path) else None
 
     @property
     def database(self) -> Path | None:
         """The original database, wherever it is now."""
-        return self._database(self.aside if self.aside.exists() else self._home)
+        return self._database(self.aside if exists(self.aside) else self._home)
 
     def intact_store_id(self) -> str | None:
         """Return the ID of the database at the configured path, or ``None`` if it is missing or damaged."""
@@ -91,16 +92,20 @@ class Original:
 
     def set_aside(self) -> None:
         """Move the remaining files aside. The database goes first, so that it is never used without its log."""
-        if (self.aside / _MARKER).exists():
+        if exists(self.aside / _MARKER):
             return
         names = [f"{self._path.name}{suffix}" for suffix in ("", "-wal", "-shm")]
         if self._config.raft_metadata:
-            names = [STATE_DIRECTORY, "snapshots", *sorted(each.name for each in self._home.glob("log.sqlite3*"))]
+            names = [
+                STATE_DIRECTORY,
+                "snapshots",
+                *(each.name for each in matching(self._home, "log.sqlite3*")),
+            ]
         make_directories(self.aside)
         for name in names:
-            if (self._home / name).exists():
+            if exists(self._home / name):
                 # A daemon that was started after an interruption may have created the file again.
-                taken = (self.aside / name).exists()
+                taken = exists(self.aside / name)
                 (self._home / name).rename(self.aside / (f"{name}.{secrets.token_hex(4)}" if taken else name))
         sync_path(self._home)
         replace_durably(self.aside / _MARKER, b"")
@@ -131,7 +136,7 @@ class Original:
         log = LogFile(self.aside, self._config.raft_node_id)
         applied = next((row[1] for row in remains.rows("raft_state")), None)
         doubt, remains.doubt = remains.doubt, "the database may lack changes that are only in the Raft log"
-        if applied is None or not log.path.exists():
+        if applied is None or not exists(log.path):
             return
         with suppress(LogUnusable), closing(log):
             saved = log.open(secrets.token_bytes).saved

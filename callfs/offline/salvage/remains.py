@@ -21,6 +21,7 @@ from callfs.offline.generation import read_manifest
 from callfs.offline.keys import BackupKeys
 from callfs.offline.reporting import CommandFailed
 from callfs.offline.salvage.pages import PageReader, Values
+from callfs.runtime.file_status import exists, is_directory
 from callfs.runtime.sqlite_wal import first_lost_frame
 
 NAME_INDEX = "sqlite_autoindex_inodes_1"
@@ -82,7 +83,7 @@ class Remains:
         log = path.with_name(f"{path.name}-wal")
         if first_lost_frame(path) is not None:
             self.doubt = "the write-ahead log is damaged, and the latest changes are lost"
-        with open(path, "rb") as file, open(log, "rb") if log.exists() else nullcontext() as log_file:
+        with open(path, "rb") as file, open(log, "rb") if exists(log) else nullcontext() as log_file:
             pages = PageReader(file, log_file)
             if pages.version is not None and pages.version < FORMAT_2:
                 raise CommandFailed(f"{path} is not a database of CallFS 0.2.0 or later. Nothing was changed")
@@ -196,7 +197,7 @@ def keep_scratch_beside(metadata_path: Path) -> None:
 
     :raises sqlite3.OperationalError: the directory is not writable.
     """
-    directory = next(each for each in (metadata_path, *metadata_path.absolute().parents) if each.is_dir())
+    directory = next(each for each in (metadata_path, *metadata_path.absolute().parents) if is_directory(each))
     quoted = str(directory).replace("'", "''")
     with closing(sqlite3.connect(":memory:")) as database:
         database.execute(f"PRAGMA temp_store_directory = '{quoted}'")

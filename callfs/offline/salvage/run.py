@@ -29,6 +29,7 @@ from callfs.offline.salvage.survey import LocalDisk, NodeDisk
 from callfs.offline.salvage.tree import SalvagedTree, recorded_keys
 from callfs.offline.salvage.unclaimed import enabled_key_text
 from callfs.offline.store_files import log_has_cluster, move_stale_wal_aside
+from callfs.runtime.file_status import exists
 
 
 class Salvage:
@@ -80,7 +81,7 @@ class Salvage:
         store_id = read_identity(self._own.root.path).store_id
         original = None if config.metadata_path is None else Original(config, config.metadata_path)
         if original is not None:
-            if is_resumed := original.aside.exists():
+            if is_resumed := exists(original.aside):
                 original.set_aside()
             intact_id = await in_thread(original.intact_store_id)
             if intact_id == store_id:

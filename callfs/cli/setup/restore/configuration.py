@@ -38,6 +38,7 @@ from callfs.offline.saved_settings import (
     recovery_key_file,
 )
 from callfs.runtime.durable_files import make_directories, replace_durably
+from callfs.runtime.file_status import exists, is_directory
 
 _LOGS = Path("/var/log/callfs")
 _PLACES = (
@@ -111,9 +112,7 @@ class RestoredConfiguration:
         if self.config.server.trial != bool(is_trial):
             raise CommandFailed(f"the service's environment sets {TRIAL}; remove it with 'systemctl edit callfs'")
         self.files[path.resolve()] = installation.content_with(settings)
-        self.files = {
-            file: new for file, new in self.files.items() if not file.exists() or file.read_bytes() != new
-        }
+        self.files = {file: new for file, new in self.files.items() if not exists(file) or file.read_bytes() != new}
 
     def _replace_settings(self, saved: SavedSettings) -> dict[str, Any]:
         tree = read_file(self._installation.config_file).tree
@@ -124,7 +123,7 @@ class RestoredConfiguration:
                 continue
             if _refers_to_file(value):  # no backup has this form, and root would read the file
                 raise CommandFailed(f"the saved {key} refers to a file, so the backup has been tampered with")
-            if key == "log.audit_path" and value and not Path(value).parent.is_dir():
+            if key == "log.audit_path" and value and not is_directory(Path(value).parent):
                 settings[key] = _LOGS / Path(value).name
             elif "." in group:  # a map in a section, such as auth.oidc
                 settings[group] = {**(settings.get(group) or {}), name: value}
@@ -216,9 +215,9 @@ class RestoredConfiguration:
                     make_directories(directory)
                     replace_durably(directory / name, self._acme[name])
         for path, content in self.files.items():
-            if path.exists():
+            if exists(path):
                 names = (path.with_name(f"{path.name}.old-{number}") for number in count(1))
-                replace_durably(next(each for each in names if not each.exists()), path.read_bytes())
+                replace_durably(next(each for each in names if not exists(each)), path.read_bytes())
             write_file(path, content, 0o640, (0, self._installation.account.pw_gid))
 
 

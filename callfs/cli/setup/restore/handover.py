@@ -8,11 +8,12 @@ from callfs.cli.setup import checks, offsite
 from callfs.cli.setup.backups import adopt, adopt_backups
 from callfs.cli.setup.settings import Answers
 from callfs.cli.setup.step import Step
+from callfs.runtime.file_status import exists
 
 
 def handover_steps(answers: Answers, account: pwd.struct_passwd) -> Iterator[Step]:
     """Yield the steps for the backup directory and for a local repository."""
-    if (directory := answers.backup_directory) is not None and directory.exists():
+    if (directory := answers.backup_directory) is not None and exists(directory):
         text = f"Give the backups in {directory} to the user {account.pw_name}"
         yield Step(text, partial(adopt_backups, directory, account))
     place = answers.repository.directory if answers.repository else None

@@ -35,6 +35,7 @@ from callfs.offline.offsite.repository import Repository
 from callfs.offline.reporting import CommandFailed, Reporter
 from callfs.offline.saved_secrets import add_secrets
 from callfs.runtime.file_owner import preserve_ownership
+from callfs.runtime.file_status import exists
 
 
 class RestorePlan:
@@ -84,7 +85,7 @@ class RestorePlan:
         installation = self._installation
         if self._options.trial:
             installation.load_with({TRIAL: True})  # refuses a database server before anything connects to it
-        elif installation.config.server.trial and installation.restore_record.exists():
+        elif installation.config.server.trial and exists(installation.restore_record):
             raise CommandFailed(
                 "the unfinished restore is a trial; add --trial, and afterwards run 'callfs setup --promote' if it "
                 "is to become the real server"
@@ -188,7 +189,7 @@ class RestorePlan:
         account, backups = self._installation.account, self.answers.backup_directory
         directories = [] if self._target.is_restored else self._installation.data_directories
         if self._target.lacks_database:  # the existing ones are adopted once the service has stopped
-            directories = [each for each in directories if not each.exists()]
+            directories = [each for each in directories if not exists(each)]
         if backups is not None:
             directories.append(backups)
         for directory in directories:

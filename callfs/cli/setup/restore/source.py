@@ -40,6 +40,7 @@ from callfs.offline.reporting import CommandFailed, Reporter
 from callfs.offline.saved_secrets import SavedSecrets, read_secrets, secrets_of
 from callfs.offline.saved_settings import SavedSettings, has_settings, read_recovery_key, read_settings
 from callfs.offline.source import note_source
+from callfs.runtime.file_status import exists, is_directory, is_file
 
 
 class ScheduledBackup(NamedTuple):
@@ -178,7 +179,7 @@ class Source:
             return scratch
         directory = Path(os.path.realpath(os.path.expanduser(text)))
         checks.check_mounted(directory)
-        if not text or not directory.is_dir():
+        if not text or not is_directory(directory):
             raise UsageFailure(f"{text!r} is neither a directory nor the address of a restic repository")
         if not generations(directory) and (below := _places_below(directory)):
             choices = " or ".join(shlex.join(["--restore", str(each)]) for each in below)
@@ -291,7 +292,7 @@ class Source:
         """Download the snapshot, unless a directory already has that backup intact, and verify it."""
         assert self.remote is not None
         self.generation = directory / name_for(self.about.at)
-        if not self.generation.exists() or read_manifest(self.generation) != self.about:
+        if not exists(self.generation) or read_manifest(self.generation) != self.about:
             offsite.download(*self.remote, directory, self.keyring, self._report)
             self.verify()
         else:
@@ -342,5 +343,5 @@ def _places_below(directory: Path) -> list[Path]:
 
 
 def _refuse_recovery_file(text: str) -> None:
-    if Path(text).expanduser().is_file() and recovery_file.is_valid(Path(text)):
+    if is_file(Path(text).expanduser()) and recovery_file.is_valid(Path(text)):
         raise WrongAnswer(f"{text} is a recovery file, not an encryption key; specify it with --recovery-file")

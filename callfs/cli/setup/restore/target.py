@@ -23,6 +23,7 @@ from callfs.offline.generation import IDENTITY, About
 from callfs.offline.reporting import CommandFailed
 from callfs.offline.saved_settings import SavedSettings
 from callfs.runtime.durable_files import replace_durably, sync_directory
+from callfs.runtime.file_status import exists, matching
 from callfs.storage.findings import time_text
 
 _BUSY_SECONDS = 10.0
@@ -74,10 +75,10 @@ class Target:
         if earlier is not None and earlier.store_id == about.store_id:
             # The earlier attempt may have added a backup to the same source.
             self.is_restored = self.is_in_place() and (earlier.at == about.at or earlier.source == source)
-            if self.is_restored or (earlier.at == about.at and (self.root / "restoring").exists()):
+            if self.is_restored or (earlier.at == about.at and exists(self.root / "restoring")):
                 return
         has_survived = self._has_identity() and not self.lacks_database
-        if earlier is None and has_survived and not (is_configured or DROP_IN.exists()):
+        if earlier is None and has_survived and not (is_configured or exists(DROP_IN)):
             self._require_newer(about, is_chosen)
             self.is_restored = True  # only the system was lost, and the data is newer than the backup
             return
@@ -91,11 +92,11 @@ class Target:
                     f"That store is this server's own, and may be newer than the backup. {self._to_keep()}"
                 )
             raise
-        self.has_unused_store = any(each.exists() for each in self._store_files())
+        self.has_unused_store = any(exists(each) for each in self._store_files())
 
     def is_in_place(self) -> bool:
         """Return whether the data directory and the database are the backup's store, and no restore is halfway."""
-        return self._has_identity() and self._has_database() and not (self.root / "restoring").exists()
+        return self._has_identity() and self._has_database() and not exists(self.root / "restoring")
 
     def _has_identity(self) -> bool:
         return present_store(self._installation.config) == self._attempt.store_id
@@ -126,7 +127,7 @@ class Target:
 
     def refuse_other_database(self, saved: SavedSettings | None) -> None:
         """Refuse to restore the metadata if the newer database may have survived in another place."""
-        paths, places = list(self.root.glob("*.sqlite3")), []
+        paths, places = matching(self.root, "*.sqlite3"), []
         if saved is not None:
             paths += map(Path, saved.listed("metadata_store.sqlite_path"))
             places += [each for each in saved.listed("metadata_store.type") if each != "sqlite"]
@@ -196,7 +197,7 @@ class Target:
     def _has_metadata(self) -> bool:
         database = self._installation.config.metadata_path
         if database is None:  # "callfs restore" examines a database server
-            return (self.root / IDENTITY).exists()
+            return exists(self.root / IDENTITY)
         if _is_missing_or_empty(database):
             return False
         try:
@@ -221,7 +222,7 @@ class Target:
         with acting_as_owner(self.root):
             directory.lock()
             try:
-                files = [each for each in self._store_files() if each.exists()]
+                files = [each for each in self._store_files() if exists(each)]
                 for parent in dict.fromkeys(each.parent for each in files):
                     place = Path(tempfile.mkdtemp(prefix=".unused-store-", dir=parent))
                     for file in files:
@@ -238,7 +239,7 @@ class Target:
 
 
 def _is_missing_or_empty(database: Path) -> bool:
-    return not database.exists() or database.stat().st_size == 0
+    return not exists(database) or database.stat().st_size == 0
 
 
 def _reader(database: Path) -> closing[sqlite3.Connection]:

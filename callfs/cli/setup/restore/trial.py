@@ -19,6 +19,7 @@ from callfs.config.schema import TRIAL
 from callfs.offline.generation import backups_of
 from callfs.offline.reporting import CommandFailed
 from callfs.runtime.durable_files import replace_durably
+from callfs.runtime.file_status import exists
 
 
 class OldBackups(msgspec.Struct, frozen=True):
@@ -46,7 +47,7 @@ def promotion_answers(interview: Interview, installation: Installation) -> Answe
     :raises CommandFailed: the server is no trial.
     """
     config, path, old = installation.config, installation.trial_record, OldBackups()
-    if path.exists():
+    if exists(path):
         try:
             old = msgspec.json.decode(path.read_bytes(), type=OldBackups)
         except msgspec.DecodeError:

@@ -7,6 +7,7 @@ import msgspec
 
 from callfs.cli.setup.service.program import TREES
 from callfs.runtime.durable_files import replace_durably, sync_path
+from callfs.runtime.file_status import exists, is_symlink
 
 _FILE = Path("/run/callfs-setup.installing")
 """Exists while systemd may run other units or another program than those on disk. A reboot removes it."""
@@ -38,9 +39,9 @@ class _Record(msgspec.Struct):
 
 def read(path: Path) -> Entry:
     """Return what is at a path."""
-    if path.is_symlink():
+    if is_symlink(path):
         return Entry(target=str(path.readlink()))
-    return Entry(content=path.read_bytes()) if path.exists() else Entry()
+    return Entry(content=path.read_bytes()) if exists(path) else Entry()
 
 
 class Journal:
@@ -53,11 +54,11 @@ class Journal:
 
     def __init__(self, program: str, continues_upgrade: bool = False) -> None:
         self._record = _Record(program, {})
-        self.is_unfinished = _FILE.exists()
+        self.is_unfinished = exists(_FILE)
         with suppress(FileNotFoundError, msgspec.DecodeError):
             if (earlier := msgspec.json.decode(_FILE.read_bytes(), type=_Record)).program == program:
                 self._record = earlier
-        if continues_upgrade and _UPGRADE_FILE.exists():
+        if continues_upgrade and exists(_UPGRADE_FILE):
             self._record = msgspec.json.decode(_UPGRADE_FILE.read_bytes(), type=_Record)
             self.is_unfinished = True
 
@@ -122,7 +123,7 @@ class Journal:
 
 
 def _forget_upgrade() -> None:
-    if _UPGRADE_FILE.exists():
+    if exists(_UPGRADE_FILE):
         _write(_UPGRADE_FILE, Entry())
 
 

@@ -25,6 +25,7 @@ from callfs.cli.setup.step import Step
 from callfs.cli.setup.systemd import BACKUP, SERVICE, TIMER, StillRunning, systemctl
 from callfs.config.files import SYSTEM_FILE
 from callfs.offline.reporting import CommandFailed
+from callfs.runtime.file_status import exists, matching
 
 _PURGE_SCRIPT = Path("/var/lib/dpkg/info/callfs.postrm")
 """It remains after the package is removed. Up to 0.5.0, it deletes the configuration of any installation."""
@@ -73,7 +74,7 @@ class ServicePlan:
         if installed is not None and not program.is_older(installed, self._program.name):
             self._compare_builds(options.allow_older_build)
         self._is_new = installed is None or self._journal.has_created(unit_files.DIRECTORY / SERVICE)
-        self._replaces_program = installed != self._program.name and SYSTEM_FILE.exists()
+        self._replaces_program = installed != self._program.name and exists(SYSTEM_FILE)
         switch = list(self._switch_steps())
         if switch or self._journal.is_unfinished:
             program.require_usable(self._program)
@@ -171,7 +172,7 @@ class ServicePlan:
 
     @property
     def _replaced_tree(self) -> Path | None:
-        if self._program.tree is None or not CURRENT.exists() or CURRENT.resolve() == self._program.tree:
+        if self._program.tree is None or not exists(CURRENT) or CURRENT.resolve() == self._program.tree:
             return None
         return CURRENT.resolve()
 
@@ -229,7 +230,7 @@ class ServicePlan:
         systemctl("enable", SERVICE)
         if systemd.read_unit(BACKUP).environment.get("BACKUP_DIRECTORY"):
             systemctl("enable", "--now", TIMER)
-        for link in sorted(unit_files.DIRECTORY.glob("*.wants/callfs-sync@*.service")):
+        for link in matching(unit_files.DIRECTORY, "*.wants/callfs-sync@*.service"):
             systemctl("start", link.name)
 
     def _restart(self) -> None:

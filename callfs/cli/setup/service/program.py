@@ -17,6 +17,7 @@ import callfs
 from callfs.cli.build_stamp import Build, read_build
 from callfs.cli.version import TREE_MARK
 from callfs.offline.reporting import CommandFailed
+from callfs.runtime.file_status import exists
 
 TREES = Path("/opt/callfs")
 """Has one tree for each self-contained file that root has run. The file's header unpacks it."""
@@ -47,7 +48,7 @@ class Program:
 def running() -> Program:
     """Return the program of this process."""
     prefix = Path(sys.prefix).resolve()
-    if (prefix / TREE_MARK).exists():
+    if exists(prefix / TREE_MARK):
         return Program(prefix.name, CURRENT / "bin", prefix)
     return Program(callfs.__version__, Path(sysconfig.get_path("scripts")), None)
 
@@ -77,7 +78,7 @@ def require_usable(program: Program) -> None:
     if not re.fullmatch(r"[\w.+/-]+", str(commands), re.ASCII):
         raise CommandFailed(f"a unit cannot name {commands}, because of its special characters. {advice}")
     for name in ("callfs", "twistd"):
-        if not (commands / name).exists():
+        if not exists(commands / name):
             raise CommandFailed(f"{commands / name} is missing, so the service could not start. {advice}")
     code = {Path(sysconfig.get_path("purelib")), Path(callfs.__file__).parent}
     others = {commands / "callfs", commands / "twistd", Path(sys.executable), Path(sysconfig.get_path("stdlib"))}

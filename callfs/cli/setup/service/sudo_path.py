@@ -14,6 +14,7 @@ from pathlib import Path
 
 from callfs.cli.setup.service.program import COMMAND
 from callfs.cli.setup.step import Step
+from callfs.runtime.file_status import lexists
 
 LINK = Path("/usr/sbin/callfs")
 SUDOERS = Path("/etc/sudoers")
@@ -41,7 +42,7 @@ def _is_needed() -> bool:
 
 
 def _is_possible() -> bool:
-    return LINK.parent in _secure_path() and not os.path.lexists(LINK) and os.access(LINK.parent, os.W_OK)
+    return LINK.parent in _secure_path() and not lexists(LINK) and os.access(LINK.parent, os.W_OK)
 
 
 def _secure_path() -> list[Path]:

@@ -21,6 +21,7 @@ from callfs.config.files import SYSTEM_FILE
 from callfs.offline.reporting import CommandFailed
 from callfs.runtime.disk_check import require_disk
 from callfs.runtime.durable_files import replace_durably, sync_path
+from callfs.runtime.file_status import exists, lexists
 
 _USER, _DATA = "callfs", Path("/var/lib/callfs")
 _SYNC_USER, _SYNC_HOME = "callfs-sync", Path("/var/lib/callfs-sync")
@@ -37,9 +38,9 @@ def steps() -> Iterator[Step]:
         (_SYNC_HOME, _SYNC_USER, _SYNC_USER, 0o700),
         (SYSTEM_FILE.parent, "root", _USER, 0o750),
     ):
-        if not os.path.lexists(directory):
+        if not lexists(directory):
             yield Step(f"Create {directory}", partial(_create_directory, directory, user, group, mode))
-    if not os.path.lexists(SYSTEM_FILE):
+    if not lexists(SYSTEM_FILE):
         yield Step(f"Create {SYSTEM_FILE} with new keys", _create_configuration)
 
 
@@ -87,7 +88,7 @@ def _create_configuration() -> None:
     require_disk(_DATA)
     content = initial_configuration(_DATA, new_key)
     # Purging the package keeps the key file, and the data that it has left cannot be opened without it.
-    if (key_file := SYSTEM_FILE.with_name("encryption.keys")).exists():
+    if exists(key_file := SYSTEM_FILE.with_name("encryption.keys")):
         content += f"\nencryption:\n  key_file: {key_file}\n"
     replace_durably(SYSTEM_FILE, content.encode(), 0o640, (0, _group_id(_USER)))
 

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from callfs.cli.setup import systemd
 from callfs.cli.setup.service.program import Program
+from callfs.runtime.file_status import exists, lexists
 
 DIRECTORY = Path("/etc/systemd/system")
 
@@ -39,12 +40,12 @@ def foreign_units() -> str | None:
     :raises CommandFailed: systemd is not running.
     """
     is_known = systemd.is_installed(systemd.SERVICE)
-    if edited := [str(each) for each in _paths() if each.exists() and not _is_unchanged(each.read_bytes())]:
+    if edited := [str(each) for each in _paths() if exists(each) and not _is_unchanged(each.read_bytes())]:
         return (
             f"these units were written or edited by hand: {', '.join(edited)}. Move your own settings to drop-in "
             "files with 'systemctl edit', stop the service, delete those units, and run 'systemctl daemon-reload'"
         )
-    if is_known and not os.path.lexists(DIRECTORY / systemd.SERVICE):
+    if is_known and not lexists(DIRECTORY / systemd.SERVICE):
         return (
             "the service belongs to a package. Upgrade that package, or remove it with 'apt-get remove callfs'; "
             "never purge it, because that deletes the configuration"
@@ -55,14 +56,14 @@ def foreign_units() -> str | None:
 def installed_name() -> str | None:
     """Return the name of the program that has installed the service's unit, if any."""
     path = DIRECTORY / systemd.SERVICE
-    heading = _HEADING.match(path.read_bytes()) if path.exists() else None
+    heading = _HEADING.match(path.read_bytes()) if exists(path) else None
     return heading["name"].decode() if heading else None
 
 
 def installed_commands() -> Path | None:
     """Return the directory of the command that the service's unit starts, if there is such a unit."""
     path = DIRECTORY / systemd.SERVICE
-    line = re.search(r"(?m)^ExecStart=(/\S+)", path.read_text(errors="replace")) if path.exists() else None
+    line = re.search(r"(?m)^ExecStart=(/\S+)", path.read_text(errors="replace")) if exists(path) else None
     return Path(line[1]).parent if line else None
 
 

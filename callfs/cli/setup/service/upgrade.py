@@ -28,6 +28,7 @@ from callfs.offline.reporting import CommandFailed
 from callfs.offline.saved_metadata import SavedMetadata, saved_metadata_of
 from callfs.runtime.disk_space import free_bytes
 from callfs.runtime.file_owner import acting_as
+from callfs.runtime.file_status import exists
 from callfs.runtime.quantities import size_text
 
 _SOCKET = "callfs.socket"
@@ -61,7 +62,7 @@ def find_store() -> Store | None:
         config = load(service.directory / service.config_file, service.environment, service.directory).config
     except ConfigurationError:  # for example, a credential exists only while the service runs
         return None
-    if (copy := saved_metadata_of(config)) is None or not copy.database.exists():
+    if (copy := saved_metadata_of(config)) is None or not exists(copy.database):
         return None
     root = config.backend.localfs_root_path
     return Store(str(copy.database), None if root is None else str(root), service.user)
