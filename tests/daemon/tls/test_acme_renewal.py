@@ -15,7 +15,7 @@ from twisted.internet.task import Clock
 from twisted.logger import capturedLogs
 
 from callfs.config.schema import BackendConfig, Config, ServerConfig
-from callfs.daemon.tls import acme_order, acme_renewal
+from callfs.daemon.tls import acme_renewal
 from callfs.daemon.tls.acme_tls import AcmeTLS
 from callfs.daemon.tls.certificates import Certificates
 from callfs.jobs.health.acme import Failure, Reason, check_acme, read_state
@@ -41,7 +41,7 @@ def run(config, monkeypatch):
             builder = x509.CertificateBuilder(name, name, key.public_key(), 1, begin, begin + timedelta(days=90))
             return builder.sign(key, hashes.SHA256()).public_bytes(Encoding.PEM)
 
-        monkeypatch.setattr(acme_order, "order", order)
+        monkeypatch.setattr(acme_renewal, "order", order)
         AcmeTLS(config, [b"http/1.1"]).create()
         renewal = acme_renewal.AcmeRenewal(config, Clock(), CollectorRegistry())
         renewal.load()

@@ -218,7 +218,7 @@ def test_a_failure_ends_with_its_cause(ca, monkeypatch, reason):
 
     assert check_acme(ca.config, ca.now, None).code == "acme_pending"
     with monkeypatch.context() as patch:
-        patch.setattr(acme_order, "order", fail)
+        patch.setattr(acme_renewal, "order", fail)
         ca.start_node()
     finding = check_acme(ca.config, ca.now, None)
     assert finding.needs_action

@@ -69,6 +69,16 @@ def test_a_missing_directory(config, tmp_path):
     assert not steps(machine.check_directories(config))
 
 
+@follows_advice("callfs.jobs.health.machine", "may enter each directory above it")
+def test_an_inaccessible_directory(config, tmp_path):
+    config = replace(config, backend=BackendConfig(localfs_root_path=tmp_path / "disk/inner/data"))
+    (tmp_path / "disk").symlink_to("disk")  # unlike a mode, a loop also stops root
+    assert "may enter" in steps(machine.check_directories(config))
+    (tmp_path / "disk").unlink()
+    config.backend.localfs_root_path.mkdir(parents=True)
+    assert not steps(machine.check_directories(config))
+
+
 @follows_advice("callfs.jobs.health.machine", "install a new certificate")
 @pytest.mark.parametrize(("lifetime", "calm", "late"), [(6, 4, 5), (90, 61, 70), (365, 330, 340)])
 def test_a_certificate_that_is_new_or_about_to_be_renewed(config, monkeypatch, lifetime, calm, late):
