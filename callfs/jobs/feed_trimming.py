@@ -1,7 +1,6 @@
 """Deletes the oldest entries of the change feed."""
 
 from collections.abc import AsyncIterator, Callable
-from statistics import fmean
 
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
@@ -118,7 +117,7 @@ class FeedTrimmer(PeriodicService):
         for end in range(newest + 1, first, -stride):
             start = max(first, end - stride)
             sample = await CHANGES.read_page(metadata, after=name_of(start - 1), limit=_SAMPLE_ENTRIES)
-            mean_bytes = fmean(len(entry.data) for entry in sample)
+            mean_bytes = sum(len(entry.data) for entry in sample) / len(sample)
             if mean_bytes * (end - start) > bytes_left:
                 return end - int(bytes_left / mean_bytes)
             bytes_left -= mean_bytes * (end - start)

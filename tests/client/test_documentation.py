@@ -37,4 +37,9 @@ def test_no_server_is_imported() -> None:
         "print(*sorted(name for name in sys.modules if name.startswith('callfs.') and 'client' not in name))"
     )
     ran = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, timeout=60)
-    assert ran.stdout.split() == ["callfs", "callfs.runtime", "callfs.runtime.file_status", "callfs.runtime.portable"]
+    assert ran.stdout.split() == [
+        "callfs",
+        "callfs.runtime",
+        "callfs.runtime.file_status",
+        "callfs.runtime.portable",
+    ]

@@ -40,7 +40,6 @@ from callfs.storage.context import QuotaSettings
 from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND
 lazy from callfs.daemon.cluster import Membership, build_membership
 
-
 type _Membership = Membership
 """A dataclass evaluates the types of its fields, which would trigger the lazy import."""
 

@@ -50,7 +50,6 @@ lazy from callfs.daemon.s3_api import S3Api, in_main_process
 lazy from callfs.daemon.sftp import add_sftp_listener, build_host_keys
 lazy from callfs.sftp.host_keys import HostKeys
 
-
 type _S3Api = S3Api
 """A dataclass evaluates the types of its fields, which would trigger the lazy import."""
 
