@@ -128,6 +128,11 @@ class TestReadCache:
             "ephemeral-storage": limit
         }
 
+    def test_the_default_fits_a_pod_of_10_gib(self):
+        backend, pod = self.render(CACHED)
+        assert backend.s3_cache_size == 5 * GIB
+        assert pod["containers"][0]["resources"]["requests"]["ephemeral-storage"] == "5888Mi"
+
     @pytest.mark.parametrize("kind", ["requests", "limits"])
     def test_explicit_ephemeral_storage_is_kept(self, kind):
         resources = {kind: {"ephemeral-storage": 20 * 10**9}}
@@ -139,7 +144,7 @@ class TestReadCache:
         [
             ("needs a bucket", {"readCache": {"enabled": True}}),
             ("s3_cache_size conflicts", CACHED | {"config": {"backend": {"s3_cache_size": "1TiB"}}}),
-            ("above 11520Mi", CACHED | {"resources": {"limits": {"ephemeral-storage": "12G"}}}),
+            ("above 5888Mi", CACHED | {"resources": {"limits": {"ephemeral-storage": "6G"}}}),
         ],
     )
     def test_refused(self, message, values):

@@ -86,7 +86,8 @@ objectStore:
 # s3_cache_path and s3_cache_size in config.backend. Nodes cannot share a cache.
 readCache:
   enabled: false
-  size: 10Gi
+  # Some managed clusters allow a pod at most 10Gi of ephemeral-storage.
+  size: 5Gi
 
 # The URL in share links. Defaults to that of the ingress, or else to that of the Service.
 externalUrl: ""

@@ -23,7 +23,7 @@
 {{- end -}}
 
 {{/*
-The limit of the read cache's volume in MiB, such as 11520 for a cache of 10Gi. The kubelet evicts a pod that exceeds
+The limit of the read cache's volume in MiB, such as 5888 for a cache of 5Gi. The kubelet evicts a pod that exceeds
 it, and may count more than the node does: preallocated blocks, and files that were deleted while it was measuring.
 */}}
 {{- define "callfs.cacheVolumeMebibytes" -}}
