@@ -152,7 +152,8 @@ esac
 
 
 IN_SYSTEMD_239 = """
-After AmbientCapabilities Backlog CPUSchedulingPolicy CacheDirectory CacheDirectoryMode CapabilityBoundingSet
+After AmbientCapabilities Backlog BindReadOnlyPaths CPUSchedulingPolicy CacheDirectory CacheDirectoryMode
+CapabilityBoundingSet
 Description Documentation Environment ExecReload ExecStart ExecStartPre Group IOSchedulingClass IOSchedulingPriority
 LimitNOFILE ListenStream LockPersonality LogsDirectory LogsDirectoryMode MemoryMax Nice NoDelay NoNewPrivileges
 OnCalendar OnFailure Persistent PrivateDevices PrivateTmp ProtectControlGroups ProtectHome ProtectKernelModules
@@ -173,7 +174,7 @@ CHOICES_IN_SYSTEMD_239 = {
     "Restart": "always on-abnormal on-failure",
     "ProtectSystem": "full strict",
     "SystemCallFilter": "@system-service ~@privileged @resources mincore sched_setaffinity sched_setscheduler "
-    "setpriority",
+    "seccomp setpriority setrlimit",
 }
 
 
