@@ -93,19 +93,30 @@ def missing_mount(paths: Iterable[Path], fstab: Path = FSTAB, mounted: Path = MO
 
     Return ``None`` if there is no such mount point, or if this cannot be determined.
     """
-    actual = {each.point for each in read_mounts(mounted)}
+    mounts = read_mounts(mounted)
     entries = [line.split() for line in _read(fstab).splitlines() if not line.lstrip().startswith(b"#")]
-    expected = {_unescaped(fields[1]) for fields in entries if len(fields) > 1}
-    if Path("/") not in actual:
+    expected = {_unescaped(fields[1]) for fields in entries if len(fields) > 1 and fields[0] != fields[1]}
+    if not any(each.point == Path("/") for each in mounts):
         return None  # /proc is missing, or this is a chroot, whose fstab may belong to another system
     for path in paths:
         resolved = Path(os.path.realpath(path))
         for point in (resolved, *resolved.parents):
-            if point in actual:
+            if any(each.point == point and not _is_bound_to_itself(each, mounts) for each in mounts):
                 break
             if point in expected:
                 return point
     return None
+
+
+def _is_bound_to_itself(mount: Mount, mounts: Iterable[Mount]) -> bool:
+    """Return whether a mount only shows the directory below it, as systemd's ``ReadWritePaths`` does."""
+    return any(
+        outer.point in mount.point.parents
+        # On btrfs, only the options tell a subvolume from a directory.
+        and (outer.device, outer.source, outer.options) == (mount.device, mount.source, mount.options)
+        and outer.root / mount.point.relative_to(outer.point) == mount.root
+        for outer in mounts
+    )
 
 
 def _read(file: Path) -> bytes:

@@ -44,6 +44,31 @@ def test_what_lies_where_nothing_is_mounted(tmp_path: Path, path: str, expected:
     assert found == (None if expected is None else Path(expected))
 
 
+@pytest.mark.parametrize(
+    ("mounts", "is_missing"),
+    [
+        (["8:1 /srv/files /srv/files rw - ext4 /dev/sda1 rw"], True),
+        (["8:1 /srv/files/data /srv/files/data rw - ext4 /dev/sda1 rw"], True),
+        (["8:3 / /srv/files ro - ext4 /dev/sdb rw", "8:3 /data /srv/files/data rw - ext4 /dev/sdb rw"], False),
+        (["8:1 /elsewhere /srv/files rw - ext4 /dev/sda1 rw"], False),
+        (["0:9 / /srv rw - btrfs /dev/b subvolid=5", "0:9 /files /srv/files rw - btrfs /dev/b subvolid=7"], False),
+    ],
+)
+def test_a_writable_path_of_a_sandbox_is_no_disk(tmp_path: Path, mounts: list[str], is_missing: bool) -> None:
+    """systemd mounts each of a unit's ``ReadWritePaths`` on itself, even an empty mount point."""
+    (tmp_path / "fstab").write_text(FSTAB)
+    (tmp_path / "mounted").write_text(MOUNTED + "".join(f"40 22 {each}\n" for each in mounts))
+    found = missing_mount([Path("/srv/files/data")], tmp_path / "fstab", tmp_path / "mounted")
+    assert found == (Path("/srv/files") if is_missing else None)
+
+
+def test_a_directory_that_fstab_binds_to_itself(tmp_path: Path) -> None:
+    """Such an entry only changes the mount options."""
+    (tmp_path / "fstab").write_text("/srv /srv none bind,nosuid 0 0\n")
+    (tmp_path / "mounted").write_text(MOUNTED + "40 22 8:1 /srv /srv rw,nosuid - ext4 /dev/sda1 rw\n")
+    assert missing_mount([Path("/srv/files")], tmp_path / "fstab", tmp_path / "mounted") is None
+
+
 def test_nothing_can_be_told(tmp_path: Path) -> None:
     """A container without these files, and a chroot with another system's, are taken as they are."""
     (tmp_path / "fstab").write_text(FSTAB)
