@@ -31,7 +31,6 @@ from callfs.daemon.process import wall_clock
 from callfs.daemon.storage import build_shared_bucket
 from callfs.encryption.keys import Keyring
 from callfs.errors import CallFSError, StartupError
-from callfs.fs.thumbnails.decoder import sandbox_problem
 from callfs.jobs.health.conversion import check_conversion
 from callfs.jobs.health.encryption import check_encryption
 from callfs.jobs.health.machine import check_machine
@@ -67,9 +66,10 @@ def doctor() -> None:
     """
     Check the configuration and everything that it refers to, and suggest fixes.
 
-    Checks directories, free space and quotas, certificates, the open file limit, the thumbnail sandbox, the
-    metadata store, S3, the local daemon, the other nodes and their clocks, and the redundancy of all files. Also
-    shows the size of the history, and files in the data directory or the bucket that CallFS does not serve.
+    Checks directories, free space and quotas, certificates, the open file limit, the metadata store, S3, the local
+    daemon, the other nodes and their clocks, and the redundancy of all files. Also shows the size of the history,
+    and files in the data directory or the bucket that CallFS does not serve. A running daemon reports the
+    optimizations and protections that its sandbox or its system has turned off.
 
     The output starts with that of `callfs version --verbose`, and includes the findings of `callfs status`. Those
     marked NOTE, such as a single disk or an old backup, do not affect the exit status.
@@ -104,7 +104,6 @@ def doctor() -> None:
     show(check_machine(config, running_pid(config)))
     show(check_history_protection(config))
     show(check_host_keys(config))
-    show(check_thumbnail_sandbox(config))
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
         nodes: list[Instance] = []
@@ -178,15 +177,6 @@ def check_host_keys(config: Config) -> list[Finding]:
     return [Finding(Code.OK, about(Kind.HOST_KEYS))]
 
 
-def check_thumbnail_sandbox(config: Config) -> list[Finding]:
-    """Report a system that cannot confine the thumbnail decoders."""
-    if not config.thumbnails.enabled or (problem := sandbox_problem()) is None:
-        return []
-    text = f"{problem}, so a flaw in an image decoder could let an uploaded image destroy files"
-    step = "install libseccomp2 and use a kernel with CONFIG_SECCOMP_FILTER, or set thumbnails.enabled to false"
-    return [warning(Code.SANDBOX_UNAVAILABLE, about(Kind.THUMBNAIL_SANDBOX), text, step)]
-
-
 async def check_local_checksums(config: Config, store: IMetadataStore) -> list[Finding]:
     """Count the blobs on this node's disk that have no checksums."""
     if (root := config.backend.localfs_root_path) is None:
@@ -221,7 +211,8 @@ def check_daemon(
             continue
         if (direct := contacted.get(subject)) and (direct.is_problem or not is_problem):
             continue
-        if is_problem or (each["node"] is None and subject.kind is not Kind.HISTORY):
+        is_fallback = code is Code.FALLBACK or subject.kind is Kind.SANDBOX  # only the daemon can find these
+        if is_problem or is_fallback or (each["node"] is None and subject.kind is not Kind.HISTORY):
             # An older daemon does not mark its advisory findings.
             is_limitation = each["severity"] == "warning" and subject.kind in (Kind.REDUNDANCY, Kind.METADATA)
             is_elsewhere = each["node"] not in (None, own_id) and each["severity"] != "critical"

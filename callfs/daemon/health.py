@@ -23,6 +23,7 @@ from callfs.jobs.health.backups import check_scheduled_backup
 from callfs.jobs.health.conversion import check_conversion
 from callfs.jobs.health.encryption import check_encryption
 from callfs.jobs.health.eviction import ReadPolicy, check_eviction
+from callfs.jobs.health.fallbacks import check_fallbacks
 from callfs.jobs.health.inspector import LOCAL_SECONDS, Check, SecretRejected, SelfReport, run_checks
 from callfs.jobs.health.last_backup import LastBackup, has_timer, read_backups, record_directory
 from callfs.jobs.health.machine import check_machine, machine_id
@@ -276,6 +277,7 @@ def _check_machine(loaded: LoadedConfig, acme: AcmeState | None) -> list[Finding
         *(Finding(Code.CONFIGURATION_DOUBT, subject, text, is_advisory=True) for text in loaded.doubts),
         *check_conversion(loaded.path),
         *check_machine(loaded.config, os.getpid(), acme),
+        *check_fallbacks(loaded.config),
         *_foreign_files(data_directory_notice(loaded)),
     ]
 

@@ -305,6 +305,7 @@ class NodeService(Service):
             version=__version__,
             url=self._config.external_url,
             instance_id=self._node.instance_id,
+            memory_bytes=self._node.budget.total_bytes,
         )
 
     def _open_audit(self, path: Path) -> AuditLog:

@@ -26,6 +26,11 @@ def memory_limit(process: Path = PROC_SELF) -> int:
     return min([_machine_bytes(process), *_limits(process)])
 
 
+def has_cgroup_limit(process: Path = PROC_SELF) -> bool:
+    """Return whether a cgroup that this process can see limits it to less than the machine's memory."""
+    return memory_limit(process) < _machine_bytes(process)
+
+
 def _machine_bytes(process: Path) -> int:
     physical = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     # Proxmox limits a cgroup that its container cannot see. Only this file, which lxcfs replaces, has that limit.

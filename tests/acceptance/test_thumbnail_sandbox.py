@@ -80,17 +80,19 @@ def test_a_codec_can_abort(tmp_path):
 
 
 @pytest.mark.slow
-@follows_advice("callfs.cli.doctor", "set thumbnails.enabled to false")
+@follows_advice("callfs.jobs.health.fallbacks", "set thumbnails.enabled to false")
 def test_doctor_reports_a_kernel_without_seccomp(start_daemon, tmp_path):
     daemon = start_daemon(wrapper=(sys.executable, "-c", WITHOUT_SECCOMP))
     assert daemon.client().get(daemon.client().stored("/picture", plain()), "thumbnail=320").status == 200
     eventually(lambda: "thumbnail_decoder_unconfined" in daemon.log_text())
     doctor = ("-m", "callfs", "doctor", "-c", str(daemon.config_path))
-    assert "sandbox" not in python(tmp_path, *doctor).stdout
-
-    done = python(tmp_path, "-c", WITHOUT_SECCOMP, sys.executable, *doctor)
+    done = python(tmp_path, *doctor)
     assert done.returncode == 1
-    assert "FINDING thumbnail sandbox: the kernel refused the seccomp filter" in done.stdout
+    assert "FINDING node-1: thumbnail sandbox: the kernel refused the seccomp filter" in done.stdout
 
+    daemon.terminate()
     daemon.write_config({"thumbnails": {"enabled": False}})
-    assert "sandbox" not in python(tmp_path, "-c", WITHOUT_SECCOMP, sys.executable, *doctor).stdout
+    daemon.start()
+    done = python(tmp_path, *doctor)
+    assert done.returncode == 0
+    assert "sandbox" not in done.stdout

@@ -248,18 +248,6 @@ def _command(call: str) -> list[str]:
     return [sys.executable, "-I", "-S", "-c", _LOADER.format(call), *directories]
 
 
-def sandbox_problem() -> str | None:
-    """Return the reason why decoder processes cannot be confined on this system, if any. This blocks."""
-    command = _command("check()")
-    try:
-        done = subprocess.run(command, capture_output=True, text=True, env={}, timeout=TIMEOUT_SECONDS)  # nosec B603
-    except (OSError, subprocess.TimeoutExpired) as error:
-        return str(error)
-    if done.returncode == 0:
-        return None
-    return done.stderr.strip().rpartition("\n")[2] or f"a test process ended with status {done.returncode}"
-
-
 async def _read_chunk(source: IBlobReader, offset: int) -> bytes:
     length = min(_CHUNK_BYTES, source.size - offset)
     chunk: bytes = await source.read(offset, length) if length else b""

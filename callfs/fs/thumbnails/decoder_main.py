@@ -307,11 +307,3 @@ def main(reads_pdfs: bool, memory_bytes: int) -> None:
             kind, content = reply_to(requests.read(length), variant, bool(is_pdf), memory_bytes)
             replies.write(_REPLY.pack(kind, len(content)) + content)
             replies.flush()
-
-
-def check() -> None:
-    """Exit with the reason if this process cannot be confined."""
-    try:
-        restrict_process()
-    except SandboxUnavailable as error:
-        raise SystemExit(str(error)) from error

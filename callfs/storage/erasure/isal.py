@@ -74,6 +74,11 @@ def load() -> ctypes.CDLL | None:
     return library
 
 
+def is_missed() -> bool:
+    """Return whether this process has needed the library and could not load it. This never loads it."""
+    return load.cache_info().currsize > 0 and load() is None
+
+
 class Matrix:
     """
     A matrix that is prepared for multiplication. Threads may share it.
