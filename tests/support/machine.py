@@ -50,8 +50,8 @@ for device in null zero random urandom tty fuse; do [ ! -e /dev/$device ] || cp 
 cp -a /dev/fd /dev/stdin /dev/stdout /dev/stderr root/dev/
 mkdir -m 1777 root/dev/shm
 mkdir root/dev/pts && mount -t devpts -o newinstance pts root/dev/pts && ln -s pts/ptmx root/dev/ptmx
-exec setsid chroot root bash --norc
 """
+_START = "exec setsid chroot root bash --norc"
 
 _SETUP = r"""
 touch /run/test-machine
@@ -79,18 +79,21 @@ class Machine:
 
     :param folder: an empty directory to mount the machine's file system on.
     :param fresh: start a new interpreter for every program, as all machines do in the full tier.
+    :param wrapper: the prefix of the command that boots the machine.
+    :param start: the last step of the boot, which starts the shell in the directory ``root``.
     """
 
     base = "http://127.0.0.1:8443"
 
-    def __init__(self, folder, fresh=False):
+    def __init__(self, folder, fresh=False, wrapper=(), start=_START):
         self.network = Namespace()
         self.key = None
         path = [ROOT / "tests/support/machine_bin", "/usr/local/bin", os.environ["PATH"], "/usr/sbin", "/sbin"]
         self._shell = subprocess.Popen(
             [
-                *(*DIE_WITH_PARENT, *self.network.wrapper, "unshare", "--mount", "--pid", "--ipc", "--kill-child"),
-                *("bash", "-ec", _BOOT, "boot", *sorted({str(ROOT), sys.prefix, sys.base_prefix})),
+                *(*DIE_WITH_PARENT, *wrapper, *self.network.wrapper),
+                *("unshare", "--mount", "--pid", "--ipc", "--kill-child"),
+                *("bash", "-ec", _BOOT + start, "boot", *sorted({str(ROOT), sys.prefix, sys.base_prefix})),
             ],
             cwd=folder,
             env={
