@@ -28,8 +28,9 @@ for name in meminfo cpuinfo; do mount --bind /run/$name /proc/$name; done
 """Shows 512 MiB and one core in the way of lxcfs."""
 SETUP = """
 echo RESTIC_PASSWORD=secret > /run/offsite.env; mkdir /disk/backup; chown -R callfs: /disk/offsite
-echo correct horse battery | callfs setup --yes --host files.example.org --certificate self-signed --password-file - \\
-    --backup-dir /disk/backup/callfs --offsite /disk/offsite --offsite-credentials /run/offsite.env --no-secrets
+echo correct horse battery | callfs setup --yes --host files.example.org --certificate self-signed \\
+    --password-file - --backup-dir /disk/backup/callfs --offsite /disk/offsite \\
+    --offsite-credentials /run/offsite.env --no-secrets
 export BASE=https://files.example.org CURL_CA_BUNDLE=/etc/callfs/self-signed.crt
 """
 
@@ -152,26 +153,32 @@ def test_a_disk_that_is_not_mounted(machine: SystemdMachine) -> None:
     "set RestrictSUIDSGID=no",
     "in the unit's SystemCallFilter",
     "make /proc writable",
+    "set ProcSubset=all",
+    "keep ProtectSystem=strict",
     "add BindReadOnlyPaths=",
 )
 def test_the_doctors_advice_ends_each_fallback(machine: SystemdMachine) -> None:
     calls = "preadv2 mincore fallocate sync_file_range syncfs copy_file_range setpriority sched_setscheduler"
-    # The first two lines restore the sandbox of version 0.7.0.
-    harmful = ("RestrictSUIDSGID=yes", "BindReadOnlyPaths=", f"SystemCallFilter=~{calls}", "ReadOnlyPaths=/proc")
+    machine.edit("callfs", "old", "RestrictSUIDSGID=yes", "BindReadOnlyPaths=")  # the unit of version 0.7.0
+    harmful = (f"SystemCallFilter=~{calls}", "ReadOnlyPaths=/proc", "ProcSubset=pid", "ProtectSystem=no")
     machine.edit("callfs", "strict", *harmful)
     machine.run(LXC + "systemctl start callfs")
     store(machine)
     assert not takes_short_path(machine)
     assert budget(machine) > 384 * MIB
     found = fallbacks(machine)
-    assert found.keys() == {"openat2", "oom_score_adj", "memory_budget", *calls.split()}
+    assert found.keys() == {"openat2", "memory_budget", "meminfo", "sandbox", "oom_score_adj", *calls.split()}
 
-    advice = ("RestrictSUIDSGID=no", "BindReadOnlyPaths=-/proc/meminfo -/proc/cpuinfo")
-    assert advice[0] in found["openat2"]
-    assert advice[1] in found["memory_budget"]
+    advice = {
+        "openat2": "RestrictSUIDSGID=no",
+        "memory_budget": "BindReadOnlyPaths=-/proc/meminfo -/proc/cpuinfo",
+        "meminfo": "ProcSubset=all",
+        "sandbox": "ProtectSystem=strict",
+    }
+    assert all(setting in found[name] for name, setting in advice.items())
     assert all(f"allow {name} in the unit's SystemCallFilter" in found[name] for name in calls.split())
     assert "make /proc writable" in found["oom_score_adj"]
-    machine.edit("callfs", "undo", *advice, f"SystemCallFilter={calls}", "ReadOnlyPaths=")
+    machine.edit("callfs", "undo", *advice.values(), f"SystemCallFilter={calls}", "ReadOnlyPaths=")
     machine.run("systemctl restart callfs")
     assert fallbacks(machine) == {}
     assert budget(machine) == 384 * MIB

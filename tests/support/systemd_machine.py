@@ -32,7 +32,7 @@ printf '[Unit]\nWants=systemd-journald.service\n' >root/etc/systemd/system/defau
 mount --make-rshared root
 setsid chroot root bash --norc <&0 &
 exec setpriv --bounding-set -sys_time,-sys_module,-sys_rawio,-sys_boot,-audit_control,-audit_read,-syslog \
-    env -i container=other "$(command -v chroot)" root /lib/systemd/systemd --system </dev/null >root/run/boot.log 2>&1
+    env -i container=other "$(command -v chroot)" root /lib/systemd/systemd --system </dev/null >&2
 """
 
 # The sandbox hides /home, /root and /tmp, where the interpreter, its packages and the source may be.
@@ -98,7 +98,7 @@ class SystemdMachine(Machine):
 
 
 def _own_cgroup() -> Path:
-    """Return this process's directory in the hierarchy of cgroup v2, which systemd needs even without controllers."""
+    """Return this process's directory in cgroup v2, which systemd needs even without controllers."""
     own = next((each for each in cgroups("") if file_system_type(str(each)) == "cgroup2"), None)
     assert own is not None, "this test needs cgroup v2: mount -t cgroup2 cgroup2 /sys/fs/cgroup/unified"
     return own

@@ -1,8 +1,8 @@
 """
 Reports the optimizations and protections that a node runs without. Everything in this module blocks.
 
-Only the daemon runs these checks, because a command does not have its sandbox. The system calls are tried once, in a
-short-lived child process, because the sandbox cannot change until the next start.
+Only the daemon runs these checks, because a command does not have its sandbox. The system calls are tried once, in
+a short-lived child process, because the sandbox cannot change until the next start.
 
 A slower node still keeps its promises, so most findings are notes that leave the verdict alone.
 """
@@ -32,6 +32,7 @@ _WRITES = frozendict(
     fallocate="uploads cannot reserve their space on the disk",
     sync_file_range="large uploads are flushed only at their end",
     syncfs="concurrent uploads are flushed one by one",
+    meminfo="concurrent uploads are flushed one by one",
     copy_file_range="copies cannot share space on the disk",
 )
 _DECODERS = frozendict(
@@ -53,7 +54,12 @@ _CONTAINER = Path("/run/systemd/container")
 
 def check_fallbacks(config: Config) -> list[Finding]:
     """Report what this process has fallen back from, as far as its configuration uses it."""
-    return [*_check_sandbox(config), *_check_memory_budget(config), *_check_erasure_codec()]
+    return [
+        *_check_sandbox(config),
+        *_check_mount_namespace(),
+        *_check_memory_budget(config),
+        *_check_erasure_codec(),
+    ]
 
 
 def _note(subject: Subject, text: str, step: str) -> Finding:
@@ -109,6 +115,11 @@ def _explain(name: str, reason: str, consequence: str) -> Finding:
     if name == "oom_score_adj":
         cause = f"the daemon cannot write /proc/self/oom_score_adj ({reason})"
         step = "make /proc writable in its systemd unit or container, and restart it"
+    elif name == "meminfo":
+        cause = f"the daemon cannot read /proc/meminfo ({reason})"
+        step = (
+            "set ProcSubset=all with systemctl edit callfs, or repair the container's lxcfs, and restart the node"
+        )
     elif name == "openat2" and _kernel_version() < _CACHED_OPEN_KERNEL:
         cause = "this kernel cannot open files from its cache alone"
         step = "upgrade to Linux 5.12 or later"
@@ -119,14 +130,25 @@ def _explain(name: str, reason: str, consequence: str) -> Finding:
         )
     else:
         step = (
-            f"allow {name} in the unit's SystemCallFilter with systemctl edit callfs, or in the container's seccomp "
-            "profile, and restart the node"
+            f"allow {name} in the unit's SystemCallFilter with systemctl edit callfs, or in the container's "
+            "seccomp profile, and restart the node"
         )
     return _note(about(Kind.SANDBOX_FEATURE, name), f"{cause}, so {consequence}", step)
 
 
 def _kernel_version() -> tuple[int, ...]:
     return tuple(map(int, re.findall(r"\d+", os.uname().release)[:2]))
+
+
+def _check_mount_namespace() -> Iterator[Finding]:
+    """Report a service in a container that forbids mount namespaces. systemd then starts it without one."""
+    is_service_in_container = os.getppid() == 1 and bool(read_attribute(_CONTAINER))
+    if is_service_in_container and not os.statvfs("/usr").f_flag & os.ST_RDONLY:
+        yield _note(
+            about(Kind.SANDBOX),
+            "systemd has not restricted the daemon's view of the file system, so only file permissions limit it",
+            "allow nesting for the container, keep ProtectSystem=strict in the unit, and restart the node",
+        )
 
 
 def _check_memory_budget(config: Config) -> Iterator[Finding]:

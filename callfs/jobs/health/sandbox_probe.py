@@ -1,5 +1,5 @@
 """
-The program that tries the system calls for which a node has a fallback. The server never imports it.
+The program that tries the system calls and files for which a node has a fallback. The server never imports it.
 
 As a child of the daemon, it has the daemon's sandbox. Each probe runs in a process of its own, because a filter may
 kill the caller. A probe that fails prints its name, a tab, and the name of the error or another reason.
@@ -11,6 +11,7 @@ import os
 import resource
 import signal
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import partial
 
 from callfs.fs.thumbnails.sandbox import SandboxUnavailable, confine
@@ -29,10 +30,8 @@ def _call(name: str, *arguments: int) -> None:
 
 def _open_cached() -> None:
     path, how = ctypes.create_string_buffer(b"/"), (ctypes.c_uint64 * 3)(os.O_PATH, 0, _RESOLVE_CACHED)
-    try:
+    with suppress(BlockingIOError):  # the call works, but this file system had to check its cache
         _call("syscall", _SYS_OPENAT2, _AT_FDCWD, ctypes.addressof(path), ctypes.addressof(how), ctypes.sizeof(how))
-    except BlockingIOError:
-        pass  # the call works, but this file system had to check its cache
 
 
 def _raise_oom_score() -> None:
@@ -47,6 +46,7 @@ _PROBES: dict[str, Callable[[], object]] = {
     "fallocate": partial(_call, "fallocate64", _NO_FILE, 0, 0, 1),
     "sync_file_range": partial(_call, "sync_file_range", _NO_FILE, 0, 0, 0),
     "syncfs": partial(_call, "syncfs", _NO_FILE),
+    "meminfo": partial(os.open, "/proc/meminfo", os.O_RDONLY),
     "copy_file_range": partial(_call, "copy_file_range", _NO_FILE, 0, _NO_FILE, 0, 0, 0),
     "setpriority": partial(os.setpriority, os.PRIO_PROCESS, 0, 19),
     "sched_setscheduler": partial(os.sched_setscheduler, 0, os.SCHED_IDLE, os.sched_param(0)),

@@ -22,6 +22,7 @@ PROBE, LOAD = fallbacks._probe, isal.load
 def _healthy_system(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[None]:
     monkeypatch.setattr(fallbacks, "_probe", lambda *_: {})
     monkeypatch.setattr(fallbacks, "_CONTAINER", tmp_path / "container")
+    monkeypatch.setattr("os.getppid", lambda: 2)
     LOAD.cache_clear()
     yield
     LOAD.cache_clear()
