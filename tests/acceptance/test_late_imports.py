@@ -19,7 +19,7 @@ from tests.support.feed import LOOPBACK, Receiver
 from tests.support.forking import begin, child_environment
 from tests.support.full_node import gauge
 from tests.support.oidc import CLIENT_ID, CLIENT_SECRET, MockProvider
-from tests.support.procfs import children
+from tests.support.procfs import main_children
 from tests.support.served import Served
 from tests.support.waiting import eventually
 from tests.support.websocket import WebSocket, websocket_target
@@ -147,7 +147,7 @@ def test_features_are_first_used_after_an_upgrade(start_daemon, provider, tmp_pa
     }
     launcher = installation.python, "-c", SERVER
     node = start_daemon(settings, launcher=launcher, environment=installation.environment, fresh=True)
-    (fork_server,) = children(node.pid)
+    (fork_server,) = main_children(node.pid)
     eventually(lambda: has_pinned(fork_server), what="the start of the fork server")
 
     installation.upgrade()

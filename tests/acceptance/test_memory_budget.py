@@ -18,7 +18,7 @@ from tests.support.cgroups import CgroupUnavailable, NotDelegated, memory_cgroup
 from tests.support.daemon import Daemon, merged
 from tests.support.full_node import gauge
 from tests.support.images import decoded, heic, plain
-from tests.support.procfs import children
+from tests.support.procfs import main_children
 from tests.support.rush_hour import large_photos, rush_hour
 from tests.support.sftp import connect, sftp_settings
 from tests.support.slow_front_ends import FRONT_ENDS, SlowHTTP1
@@ -48,7 +48,7 @@ def test_default_node_under_a_limit_of_512_mib(tmp_path, is_whole, front_end):
         settings = merged({"server": {"workers": "auto"}}, front_end.settings())
         node = Daemon(tmp_path, settings, wrapper=group.wrapper, fresh=True, secure=True)
         stack.callback(node.close)
-        assert children(node.start().pid) == []
+        assert main_children(node.start().pid) == []
         with rush_hour(node, photos, *((200, 7 * MIB) if is_whole else (40, MIB)), front_end) as views:
             assert views["a.jpg", "square"] == views["a.jpg", "1600"] == 200
             if is_whole:

@@ -18,7 +18,7 @@ from tests.acceptance.test_workers import SETTINGS, has_others, workers
 from tests.support.alongside import Alongside
 from tests.support.daemon import START_SECONDS, Daemon
 from tests.support.http import Answer, Client
-from tests.support.procfs import children
+from tests.support.procfs import main_children
 from tests.support.userload import REFUSED, UNSURE, asked
 from tests.support.waiting import eventually, pace
 from tests.support.websocket import WebSocket, websocket_target
@@ -145,7 +145,7 @@ def test_killed_under_mixed_load(start_daemon: StartDaemon, seed: int) -> None:
 
 def kill(daemon: Daemon, victim: str, rng: random.Random) -> None:
     """Kill a process, and wait until the node is whole again."""
-    (fork_server,), crew = children(daemon.pid), workers(daemon)
+    (fork_server,), crew = main_children(daemon.pid), workers(daemon)
     if victim == "main process":
         daemon.kill()
         for other in (fork_server, *crew):

@@ -14,7 +14,7 @@ from tests.acceptance.test_crash import content_of
 from tests.support.alongside import Alongside
 from tests.support.daemon import Daemon
 from tests.support.http import Client
-from tests.support.procfs import children
+from tests.support.procfs import children, main_children
 from tests.support.waiting import eventually
 
 SETTINGS = {"server": {"workers": WORKERS}}
@@ -22,12 +22,12 @@ SETTINGS = {"server": {"workers": WORKERS}}
 
 def workers(daemon: Daemon) -> list[int]:
     """The process ids of a daemon's workers."""
-    return [worker for fork_server in children(daemon.pid) for worker in children(fork_server)]
+    return [worker for fork_server in main_children(daemon.pid) for worker in children(fork_server)]
 
 
 def imports_once(daemon: Daemon) -> bool:
     """Whether the process that workers are forked from, if there is one, was forked from the main process."""
-    pids = (daemon.pid, *children(daemon.pid))
+    pids = (daemon.pid, *main_children(daemon.pid))
     return len({Path(f"/proc/{pid}/cmdline").read_bytes() for pid in pids}) == 1
 
 

@@ -17,7 +17,7 @@ from tests.acceptance.test_workers import counted, workers
 from tests.support.alongside import Alongside
 from tests.support.daemon import merged
 from tests.support.full_node import gauge, wait_for_gauge
-from tests.support.procfs import children, open_files
+from tests.support.procfs import main_children, open_files
 from tests.support.sftp import connect, sftp_address, sftp_settings, start_transport
 from tests.support.stalled_uploads import CONTENT, sent
 from tests.support.waiting import eventually, stays
@@ -224,7 +224,7 @@ def test_killed_workers_and_their_fork_server(start):
         os.kill(worker, signal.SIGSTOP)
     with sent(node.client(), "PUT", "/v1/files/f", b"content") as wire:
         wait_for_connections(node, 1)
-        for fork_server in children(node.pid):
+        for fork_server in main_children(node.pid):
             os.kill(fork_server, signal.SIGKILL)
         assert wire.read_answer().status == 201
     eventually(lambda: not any(Path(f"/proc/{worker}").exists() for worker in killed), what="reaped workers")
@@ -236,7 +236,7 @@ def test_killed_workers_and_their_fork_server(start):
 def test_a_worker_that_hangs_at_its_start(start):
     """The main process serves the connection that has waited for it, and can stop."""
     node = start(NEVER_BUSY, "on_demand._HOLD_SECONDS = 0.2", settings=sftp_settings())
-    (fork_server,) = children(node.pid)
+    (fork_server,) = main_children(node.pid)
     os.kill(fork_server, signal.SIGSTOP)
     with connect(node) as sftp:
         assert sftp.listdir("/") == []
@@ -250,7 +250,7 @@ def test_a_stop_serves_the_requests_that_wait_for_a_worker(start):
     node = start(NEVER_BUSY, settings=NO_ROOM | {"metrics": {"listen_addr": ""}}, start=False)
     node.launch()
     eventually(lambda: events(node, "ready"), what="the start")  # a request would start a worker
-    (fork_server,) = children(node.pid)
+    (fork_server,) = main_children(node.pid)
     os.kill(fork_server, signal.SIGSTOP)
     with sent(node.client(), "PUT", "/v1/files/f", b"content") as wire:
         eventually(lambda: has_client(node, node.pid), what="the accepted connection")
@@ -268,7 +268,7 @@ def test_where_no_process_can_start(start, has_http3):
         client = node.client(version=version)
         client.stored(f"/f{version}", b"content")
         client.close()
-    assert children(node.pid) == []
+    assert main_children(node.pid) == []
     (event,) = events(node, "workers_unavailable")
     assert "/nowhere" in event["reason"]
     assert node.terminate() == 0

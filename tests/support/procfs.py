@@ -16,6 +16,13 @@ def children(pid):
     return found
 
 
+def main_children(pid):
+    """Return the children of a process's main thread. A node's other threads run probes that come and go."""
+    with suppress(FileNotFoundError, ProcessLookupError):
+        return list(map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split()))
+    return []
+
+
 def process_tree(pid):
     """Return the IDs of a process and all its descendants."""
     return [pid, *(each for child in children(pid) for each in process_tree(child))]
