@@ -135,9 +135,10 @@ def test_as_root(bundle, tmp_path_factory, needs_root):
 
 
 def test_every_input_is_locked_by_hash():
+    version = (ROOT / ".python-version").read_text().strip()
     for machine in ("x86_64", "aarch64"):
         lines = (ROOT / f"etc/bundle/runtime-{machine}.txt").read_text().splitlines()
-        assert any(line.startswith("python ") for line in lines)
+        assert any(line.startswith(f"python {version}.") for line in lines)
         assert all(re.fullmatch(r"\S+ \S+ \S+ [0-9a-f]{64}", line) for line in lines)
 
 

@@ -1,20 +1,16 @@
 """
-Write the CycloneDX bill of materials of a Debian package beside it.
+The CycloneDX bill of materials of a binary release.
 
-It lists the Python distributions in the package, the shared libraries that their wheels bundle, and the web UI's
-libraries. Run it on the system that built the package.
+It lists the Python distributions, the shared libraries that their wheels bundle, and the web UI's libraries.
 """
 
-import argparse
 import hashlib
 import json
 import re
-import shutil
 import subprocess
 import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Any
 
 from cyclonedx.schema import SchemaVersion
@@ -76,32 +72,9 @@ def describe(python: Path, site_packages: Path, others: Iterable[Json] = ()) -> 
     return document
 
 
-def describe_package(package: Path) -> Json:
-    """Return the bill of materials of a Debian package."""
-    with TemporaryDirectory() as root:
-        subprocess.run(["dpkg-deb", "--extract", package, root], check=True)
-        venv = Path(root, "usr/lib/callfs")
-        (site_packages,) = venv.glob("lib/*/site-packages")
-        # The link to the interpreter is relative, so it works only where the package is installed.
-        shutil.rmtree(venv / "bin")
-        subprocess.run(["/usr/bin/python3", "-m", "venv", "--without-pip", venv], check=True)
-        return describe(venv / "bin/python3", site_packages)
-
-
 def write(document: Json, target: Path) -> None:
     """Write a bill of materials, or exit if it is invalid."""
     text = json.dumps(document, indent=2)
     if error := JsonStrictValidator(SCHEMA).validate_str(text):
         sys.exit(f"{target} would not be valid CycloneDX: {error}")
     target.write_text(text + "\n")
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("package", type=Path)
-    package = parser.parse_args().package
-    write(describe_package(package), package.with_suffix(".cdx.json"))
-
-
-if __name__ == "__main__":
-    main()

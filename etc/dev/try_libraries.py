@@ -1,7 +1,8 @@
 """
 Load the compiled libraries, and decode the photo on standard input in the decoder's sandbox.
 
-The tests do not run on every platform of a release, so each build runs this with the files that it ships.
+The tests do not run on every platform of a release, so the builds of the file and of the package run this with the
+files that they ship. It fails under emulation, which has no seccomp.
 """
 
 import importlib

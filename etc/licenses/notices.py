@@ -1,10 +1,9 @@
 """
-Write the license notices of everything in a virtual environment to its directory ``licenses``.
+The license notices of everything in the tree that ``etc/bundle/tree.py`` builds.
 
-Fail if a library has none. The Debian package, the image and the self-contained file all get their notices here.
+A build fails if a library has none.
 """
 
-import argparse
 import re
 import shutil
 import sys
@@ -68,15 +67,3 @@ def _summary(package: Package) -> str:
             lines.append(f"        Copyright {library.copyright}")
         lines += (f"        See {package.name}/bundled/{name}" for name in library.notices)
     return "".join(f"{line}\n" for line in lines)
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("environment", type=Path)
-    environment = parser.parse_args().environment
-    (site_packages,) = environment.glob("lib/python*/site-packages")
-    write(inventory.wheels(site_packages), site_packages, environment / "licenses")
-
-
-if __name__ == "__main__":
-    main()
