@@ -180,67 +180,75 @@ soak: $(VENV)/.dev-installed ## check for resource leaks under mixed load on all
 
 .PHONY: test-deb-on container-tools test-newest audit lint-workflows
 
-deb: package-tools ## build the Debian package for this distribution and architecture in dist/
-	debian/build dist
+TOOLS := .venv-release
+DIST  := dist
+
+deb: package-tools ## build the Debian package for this architecture in dist/
+	debian/build $(TOOLS)/bin/python $(DIST)
 
 PREVIOUS_RELEASE = $(lastword $(shell cat etc/dev/releases.txt))
 
-test-deb: container-tools ## install, upgrade and purge the package in a minimal Debian 12; needs root, 15 minutes
+test-deb: container-tools ## install, upgrade and purge the package in a minimal Debian 12 and 13; needs root, 15 minutes
 	@etc/dev/require git lintian qemu-user-static:qemu-x86_64-static
 	rm -rf build/packages
 	$(MAKE) packages DIST=build/packages
-	debian/test $(DEV)/deb build/packages/*.deb $(PREVIOUS_RELEASE)
+	debian/test $(DEV)/deb $(TOOLS)/bin/python build/packages/*.deb $(PREVIOUS_RELEASE)
 
 SUITE := trixie
 ARCH  := amd64
 
-test-deb-on: container-tools ## build, install and run the package in another Debian: SUITE=trixie ARCH=amd64; needs root
+test-deb-on: package-tools container-tools ## install and run the package in another Debian: SUITE=trixie ARCH=amd64; needs root
 	$(if $(filter arm64,$(ARCH)),etc/dev/require-arm64)
-	debian/test-platform $(DEV)/deb $(SUITE) $(ARCH)
+	debian/test-platform $(DEV)/deb $(TOOLS)/bin/python $(SUITE) $(ARCH)
 
 COMPOSE ?= docker compose
 
-test-image: $(VENV)/.dev-installed servers ## replay the Dockerfile in a minimal Debian and test it; needs root, no engine
+test-image: $(VENV)/.dev-installed $(TOOLS)/.installed servers ## replay the Dockerfile in a minimal Debian and test it; needs root, no engine
 	@etc/dev/require debootstrap
 	for file in etc/container/*.yaml; do $(COMPOSE) -f $$file config --quiet || exit 1; done
-	$(BIN)/python -m tests.support.dockerfile $(DEV)/image
+	$(BIN)/python -m tests.support.dockerfile $(DEV)/image $(TOOLS)/bin/python
 	CALLFS_TEST_IMAGE=$(abspath $(DEV)/image/root) $(BIN)/python -m pytest --tier full tests/manual/test_containers.py
 
-package-tools:
-	@etc/dev/require debhelper:dh gcc libc6-dev:/usr/include/stdio.h python3-dev:/usr/bin/python3-config
-	@/usr/bin/python3 -c 'import ensurepip, pip, setuptools, wheel' 2>/dev/null \
-	  || etc/dev/apt-install python3-pip python3-setuptools python3-venv python3-wheel
+.PHONY: tree-tools lock-tools
+tree-tools: $(TOOLS)/.installed
+	@etc/dev/require gcc libc6-dev:/usr/include/stdio.h binutils:objdump
+
+package-tools: tree-tools
+	@etc/dev/require debhelper:dh
 
 container-tools:
 	@etc/dev/require debootstrap systemd-container:systemd-nspawn
 
-TOOLS := .venv-release
-DIST  := dist
-
-$(TOOLS)/.installed: etc/dev/release-requirements.txt
+$(TOOLS)/.installed: etc/dev/release-lock.txt
 	@$(MAKE) --no-print-directory VENV=$(TOOLS) $(TOOLS)/bin/python
-	$(TOOLS)/bin/pip install --quiet -r $<
+	$(TOOLS)/bin/pip install --quiet --require-hashes -r $<
 	@touch $@
 
-.PHONY: bundle lock-bundle test-bundle test-bundled-python
-bundle: $(TOOLS)/.installed ## build the self-contained file for this architecture in dist/; needs micromamba
-	@etc/dev/require gcc libc6-dev:/usr/include/stdio.h binutils:objdump
+lock-tools: $(BIN)/uv ## update the locked release tools from etc/dev/release-requirements.txt
+	$(UV) pip compile etc/dev/release-requirements.txt --universal --python-version $(PYTHON_VERSION) --upgrade \
+	  --generate-hashes --output-file etc/dev/release-lock.txt --custom-compile-command 'make lock-tools'
+
+.PHONY: bundle lock-bundle test-bundle bundled-python test-bundled-python
+bundle: tree-tools ## build the self-contained file for this architecture in dist/
 	$(TOOLS)/bin/python etc/bundle/build.py $(DIST)
 
-lock-bundle: ## update the locked interpreter and native libraries of the self-contained file
-	$(PYTHON) etc/bundle/runtime.py
+lock-bundle: $(TOOLS)/.installed ## update the locked interpreter and native libraries of the file, the package and the image
+	$(TOOLS)/bin/python etc/bundle/runtime.py
 
-test-bundle: $(TOOLS)/.installed container-tools ## set up and upgrade that file in a Debian without Python; needs root
-	@etc/dev/require git gcc libc6-dev:/usr/include/stdio.h binutils:objdump
+test-bundle: tree-tools container-tools ## set up and upgrade the self-contained file in a Debian without Python; needs root
+	@etc/dev/require git
 	etc/bundle/test $(DEV)/deb $(TOOLS)/bin/python $(PREVIOUS_RELEASE)
 
 BUNDLED_PYTHON := $(abspath $(DEV)/bundled-python)
 
-test-bundled-python: ## run the core and system tests on that file's Python, SQLite and OpenSSL; needs micromamba and root
+# The workflows call this before they have any Python.
+bundled-python:
 	rm -rf $(BUNDLED_PYTHON)
 	micromamba create --yes --quiet --prefix $(BUNDLED_PYTHON) --override-channels --channel conda-forge \
 	  $$(cut -d ' ' -f 1-3 --output-delimiter = etc/bundle/runtime-$$(uname -m).txt)
-	$(MAKE) test-variant VENV=.venv-bundled PYTHON=$(BUNDLED_PYTHON)/bin/python BUNDLED=yes
+
+test-bundled-python: bundled-python ## run the core and system tests on the bundled Python, SQLite and OpenSSL; needs micromamba and root
+	$(MAKE) test-variant VENV=.venv-bundled PYTHON=$(BUNDLED_PYTHON)/bin/python
 
 .PHONY: light-wheel
 light-wheel: | $(VENV)/bin/python ## build the wheel with only the clients' requirements in dist/
@@ -258,7 +266,7 @@ RELEASE := dist/release
 check-release:
 	$(PYTHON) etc/dev/check_release.py $${TAG:+--tag "$$TAG"}
 
-packages: package-tools check-release $(TOOLS)/.installed ## build the source archive, the wheels and the Debian package in dist/
+packages: package-tools check-release ## build the source archive, the wheels and the Debian package in dist/
 	etc/dev/build-packages $(TOOLS)/bin/python $(DIST)
 
 # UPSTREAM=no takes only what the Python package index has and what is already in $(DEV)/sources, and names the rest.

@@ -11,10 +11,7 @@ import callfs
 from callfs.cli.setup.service import program, unit_files
 
 SCRIPTS = Path(callfs.__file__).resolve().parents[1] / "debian"
-COMMANDS = (
-    *("userdel", "groupdel", "py3compile", "py3clean", "python3"),
-    *("systemctl", "deb-systemd-invoke"),
-)
+COMMANDS = ("userdel", "groupdel", "python3", "systemctl", "deb-systemd-invoke")
 NOTE = """#!/bin/sh
 echo "${0##*/} $*" >>"$CALLS"
 """
@@ -93,6 +90,18 @@ def test_started_again(system: System, reason: str) -> None:
     """The service runs after an upgrade, and after one that failed, too: it was stopped for it."""
     assert "deb-systemd-invoke start callfs.service" in system.run("postinst", reason, "0.1.0")
     assert system.configuration.read_text() == "auth: {}"
+
+
+def test_the_bytecode_of_a_replaced_python_is_deleted(system: System, tmp_path: Path) -> None:
+    library = tmp_path / "usr/lib/callfs/lib"
+    kept = {"python3.15/os.py", "python3.15/__pycache__/os.cpython-315.pyc", "python3.13/notes.txt"}
+    left = {f"python3.{minor}/site-packages/a/__pycache__/b.pyc" for minor in (11, 13)}
+    for name in (*kept, *left, "python3.11/site-packages/twisted/plugins/dropin.cache"):
+        (library / name).parent.mkdir(parents=True, exist_ok=True)
+        (library / name).touch()
+    system.run("postinst", "configure", "0.7.0+debian12")
+    assert {str(each.relative_to(library)) for each in library.rglob("*") if each.is_file()} == kept
+    assert not (library / "python3.11").exists()
 
 
 def test_stopped(system: System) -> None:

@@ -23,7 +23,7 @@ from callfs.cli.light import has_server, is_light_wheel
 from callfs.runtime.file_status import exists
 
 TREE_MARK = "callfs.cdx.json"
-"""The file that only the directory of a self-contained file has."""
+"""The file that only the directory of a self-contained file has. The package and the image keep it elsewhere."""
 
 _KINDS = {
     "self-contained": "self-contained file",

@@ -45,11 +45,7 @@ def chart_problems(version: str, chart: str) -> Iterator[str]:
 def release_files(version: str) -> set[str]:
     """Return the names of the files that a release publishes, apart from ``SHA256SUMS``."""
     bundles = [f"callfs-linux-{machine}" for machine in ("x86_64", "aarch64")]
-    packages = [
-        f"callfs_{version.replace('.dev', '~dev')}+debian{release}_{architecture}"
-        for release in (12, 13)
-        for architecture in ("amd64", "arm64")
-    ]
+    packages = [f"callfs_{version.replace('.dev', '~dev')}_{architecture}" for architecture in ("amd64", "arm64")]
     others = (".tar.gz", "-py3-none-any.whl", "+client-py3-none-any.whl", "-notices.tar.gz", "-sources.tar")
     return {
         *bundles,
