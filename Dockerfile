@@ -3,27 +3,22 @@
 # tests/manual/test_containers.py replays these steps, so use only the instructions that it understands.
 
 # The steps are the same for linux/amd64 and linux/arm64.
-FROM debian:12-slim AS build
-RUN apt-get update \
-    && apt-get install --yes --no-install-recommends ca-certificates gcc libc6-dev \
-        python3-dev python3-pip python3-setuptools python3-venv python3-wheel
+# This stage's Python runs only the build tools. The image gets the tree that the package and the file also carry.
+FROM python:3.15-slim-bookworm AS build
+RUN apt-get update && apt-get install --yes --no-install-recommends binutils ca-certificates gcc libc6-dev
 WORKDIR /source
-COPY debian/requirements.txt ./
-COPY debian/install-dependencies ./
-RUN sh install-dependencies /opt/callfs
+COPY etc/dev/release-lock.txt ./
+RUN python3 -m venv /tools && /tools/bin/pip install --quiet --require-hashes -r release-lock.txt
 COPY . ./
-# twistd builds Twisted's plugin cache, which the node cannot write.
-RUN pip wheel --no-deps --no-build-isolation --no-index --wheel-dir /wheel . \
-    && pip --python /opt/callfs/bin/python3 install --no-index /wheel/*.whl \
-    && python3 -m etc.licenses.notices /opt/callfs \
-    && /opt/callfs/bin/twistd --help >/dev/null \
-    && install -m 755 etc/container/entrypoint /opt/callfs/bin/entrypoint \
-    && chmod -R a+rX /opt/callfs
+RUN /tools/bin/python etc/bundle/tree.py /opt/callfs --prefix /opt/callfs \
+        --bill-of-materials /usr/share/doc/callfs/callfs.cdx.json \
+    && install -m 755 etc/container/entrypoint /opt/callfs/bin/entrypoint
 
 FROM debian:12-slim
+# The tree for arm64 lacks ISA-L and libseccomp.
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends ca-certificates fonts-liberation \
-        libisal2 libseccomp2 libstdc++6 python3 restic tini \
+        libisal2 libseccomp2 restic tini \
     && rm -rf /var/lib/apt/lists/*
 # A new volume takes its owner from its mount point. The nodes of a cluster share their join token in /join.
 RUN groupadd --gid 10001 callfs \
@@ -31,6 +26,7 @@ RUN groupadd --gid 10001 callfs \
     && install -d -o callfs -g callfs -m 750 /var/lib/callfs /join \
     && ln -s /opt/callfs/bin/callfs /usr/local/bin/callfs
 COPY --from=build /opt/callfs /opt/callfs
+COPY --from=build /usr/share/doc/callfs /usr/share/doc/callfs
 
 # Published ports reach the container through its network interface, not through its loopback address.
 ENV CALLFS_SERVER__LISTEN_ADDR=:8443 \

@@ -13,7 +13,7 @@ import yaml
 
 from callfs.cli.config import TEMPORARY_PREFIX, initial_configuration, new_key
 from callfs.config.schema import Config
-from tests.support.containers import IMAGE, Host, services
+from tests.support.containers import BUILT, IMAGE, Host, services
 from tests.support.dockerfile import copy_context
 from tests.support.http import Trust
 from tests.support.manual import ROOT, block
@@ -54,8 +54,8 @@ def test_safe_defaults():
 def test_build_context(tmp_path):
     """Every file that the Dockerfile names is in the context, and a development node's keys are not."""
     copy_context(tmp_path)
-    assert (tmp_path / "debian/requirements.txt").exists()
-    assert (tmp_path / "etc/container/entrypoint").exists()
+    for name in ("debian/requirements.txt", *re.findall(r" (etc/\S+)", (ROOT / "Dockerfile").read_text())):
+        assert (tmp_path / name).exists()
     assert not [*tmp_path.glob(".*"), *tmp_path.rglob("config.yaml"), *tmp_path.rglob("*.pyc")]
 
 
@@ -63,6 +63,9 @@ def test_one_node(host):
     """The key is printed once, and the files survive a kill and the re-creation of the container."""
     host.key = printed_key(host.run(block("containers", "compose.yaml up")))
     first = host.containers["callfs"]
+    if BUILT:
+        software = first.exec("callfs", "version", "--verbose").stdout
+        assert re.search(r"container image in /opt/callfs\nPython: .* in /opt/callfs/bin/", software)
     host.run(block("containers", "http://localhost:8443/v1/files/"))
     s3 = botocore.session.Session().create_client(
         "s3",

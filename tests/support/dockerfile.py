@@ -1,12 +1,14 @@
 """
 Read the Dockerfile, and replay its build without a container engine.
 
-``python -m tests.support.dockerfile DIRECTORY`` builds the image's file system in ``DIRECTORY/root``. A root from
-debootstrap replaces the base image. This needs root privileges, and access to Debian's and Python's packages.
+``python -m tests.support.dockerfile DIRECTORY PYTHON`` builds the image's file system in ``DIRECTORY/root``.
+``PYTHON`` has the release tools. A root from debootstrap replaces the base images, with the locked Python for the
+build stage. This needs root privileges, and access to the packages of Debian, Python and conda-forge.
 """
 
 import json
 import os
+import platform
 import re
 import shlex
 import shutil
@@ -18,6 +20,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+DEBIAN_IMAGE = "debian:12-slim"
+PYTHON_IMAGE = f"python:{(ROOT / '.python-version').read_text().strip()}-slim-bookworm"
 
 _RUN = r"""
 root=$1 certificates=$2; shift 2
@@ -35,6 +39,7 @@ class Stage:
     """A stage of the Dockerfile: the steps that build its file system, and the settings of its containers."""
 
     name: str
+    base: str
     steps: list = field(default_factory=list)
     environment: dict = field(default_factory=lambda: {"PATH": PATH})
     user: str = "0:0"
@@ -52,7 +57,9 @@ def stages():
     text = re.sub(r"(?m)^#.*\n", "", (ROOT / "Dockerfile").read_text()).replace("\\\n", "")
     for instruction, _, rest in (line.partition(" ") for line in text.splitlines() if line):
         if instruction == "FROM":
-            found.append(Stage(re.fullmatch(r"debian:12-slim(?: AS (\w+))?", rest)[1] or "root"))
+            base, _, name = rest.partition(" AS ")
+            assert base in (DEBIAN_IMAGE, PYTHON_IMAGE)
+            found.append(Stage(name or "root", base))
         elif found:
             _apply(found[-1], instruction, rest)
     return found
@@ -90,7 +97,7 @@ def copy_context(target):
             shutil.copy(ROOT / name, target / name)
 
 
-def build(folder):
+def build(folder, tools_python):
     """Build each stage in a subdirectory. The base system is cached."""
     base, context = folder / "base", folder / "context"
     if not base.exists():
@@ -102,6 +109,9 @@ def build(folder):
     for stage in stages():
         root = _cleared(folder / stage.name)
         _copy(base, root)
+        if stage.base == PYTHON_IMAGE:
+            script = ROOT / "etc/bundle/provide_python.py"
+            subprocess.run([tools_python, script, root, platform.machine()], check=True)
         for instruction, rest, workdir, environment in stage.steps:
             print(instruction, rest, flush=True)
             (root / workdir.lstrip("/")).mkdir(parents=True, exist_ok=True)
@@ -129,7 +139,8 @@ def _run(root, command, workdir, environment):
     inherited = {
         name: value for name, value in os.environ.items() if re.fullmatch(r"(?i)PIP_INDEX_URL|\w+_proxy", name)
     }
-    variables = {**inherited, "PIP_CERT": "/run/certificates", "HOME": "/root", **environment}
+    certificates = dict.fromkeys(("PIP_CERT", "SSL_CERT_FILE"), "/run/certificates")
+    variables = {**inherited, **certificates, "HOME": "/root", **environment}
     subprocess.run(
         [
             *("unshare", "--mount", "--pid", "--kill-child", "sh", "-ec", _RUN, "run"),
@@ -143,4 +154,4 @@ def _run(root, command, workdir, environment):
 
 
 if __name__ == "__main__":
-    build(Path(sys.argv[1]).absolute())
+    build(Path(sys.argv[1]).absolute(), sys.argv[2])
