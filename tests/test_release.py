@@ -132,6 +132,22 @@ def test_the_files_wait_only_for_their_builds_and_the_tests_on_linux():
     assert all(job["runs-on"].startswith("ubuntu") for job in workflow("ci.yml")["jobs"].values())
 
 
+@pytest.mark.parametrize("name", ["ci.yml", "release.yml", "weekly.yml"])
+def test_every_job_installs_the_shipped_python_before_it_runs_make(name):
+    for job in workflow(name)["jobs"].values():
+        steps = [step.get("uses") or step["run"] for step in job.get("steps", ())]
+        for index, step in enumerate(steps):
+            if step.startswith("make ") and step != "make check-variables":
+                assert "./.github/actions/python" in steps[:index]
+
+
+def test_the_release_tools_are_locked():
+    pins = re.findall(r"(?m)^(\S+) == (\S+)$", (SOURCE / "etc/dev/release-requirements.txt").read_text())
+    locked = re.findall(r"(?m)^(\S+)==(\S+)", (SOURCE / "etc/dev/release-lock.txt").read_text())
+    assert pins
+    assert set(pins) <= set(locked), "run 'make lock-tools'"
+
+
 def test_the_first_job_gets_every_variable():
     release = workflow("release.yml")
     first = next(iter(release["jobs"].values()))

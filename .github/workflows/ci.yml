@@ -31,6 +31,10 @@ jobs:
           persist-credentials: false
           fetch-depth: 0 # the tests run earlier releases
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: mamba-org/setup-micromamba@v3 # for etc/dev/require-rclone
+      - uses: ./.github/actions/python
+      - uses: actions/setup-go@v7 # for etc/dev/require-restic
         if: matrix.target == 'test-system'
+        with:
+          go-version: "1.27"
+          cache: false
       - run: make ${{ matrix.target }} SHARD=${{ matrix.shard }}

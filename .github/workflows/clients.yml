@@ -16,7 +16,7 @@ jobs:
       fail-fast: false
       matrix:
         system: [windows-2025, macos-15]
-        python: ["3.11", "3.15"]
+        python: ["3.14", "3.15"]
     runs-on: ${{ matrix.system }}
     timeout-minutes: 20
     defaults:
@@ -30,8 +30,9 @@ jobs:
         with:
           python-version: ${{ matrix.python }}
       - name: Install the light wheel
+        # The full wheel, from which it is derived, requires a newer Python than the light one.
         run: |
-          python -m pip wheel --no-deps --wheel-dir dist .
+          python -m pip wheel --ignore-requires-python --no-deps --wheel-dir dist .
           python etc/dev/light_wheel.py dist/*.whl
           python -m pip install dist/*+client-*.whl fsspec
       - run: callfs --version

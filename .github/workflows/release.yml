@@ -32,21 +32,21 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        suite: [bookworm, trixie]
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 30
-    container: buildpack-deps:${{ matrix.suite }}
+    container: buildpack-deps:bookworm
     steps:
       - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: ./.github/actions/python
       - run: make packages
       - name: Keep the package and its bill of materials
         uses: actions/upload-artifact@v7
         with:
-          name: part-${{ matrix.suite }}-${{ runner.arch }}
+          name: part-package-${{ runner.arch }}
           path: dist/callfs_*
           if-no-files-found: error
           overwrite: true
@@ -72,7 +72,7 @@ jobs:
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: mamba-org/setup-micromamba@v3
+      - uses: ./.github/actions/python
       - run: make check-release bundle
       - name: Keep the self-contained file and its bill of materials
         uses: actions/upload-artifact@v7
@@ -96,6 +96,7 @@ jobs:
           pattern: part-*
           path: dist/release
           merge-multiple: true
+      - uses: ./.github/actions/python
       - run: make complete-release check-release-files
       - name: Keep the files, so that they can be tried even if one is missing
         if: ${{ !cancelled() }}
@@ -116,6 +117,7 @@ jobs:
           persist-credentials: false
       - uses: docker/setup-qemu-action@v4
       - uses: docker/setup-buildx-action@v4
+      - uses: ./.github/actions/python
       - run: make image
 
   publish-files:
@@ -134,6 +136,7 @@ jobs:
         with:
           name: release
           path: dist/release
+      - uses: ./.github/actions/python
       - run: make publish-release
         env:
           GH_TOKEN: ${{ github.token }}
@@ -154,6 +157,7 @@ jobs:
           fetch-depth: 0 # for the other tags
       - uses: docker/setup-qemu-action@v4
       - uses: docker/setup-buildx-action@v4
+      - uses: ./.github/actions/python
       - run: make publish-image
         env:
           GH_TOKEN: ${{ github.token }}

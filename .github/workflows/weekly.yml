@@ -26,14 +26,11 @@ jobs:
           persist-credentials: false
           fetch-depth: 0 # the tests run earlier releases
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: mamba-org/setup-micromamba@v3 # for rclone, MinIO, Kubernetes and the other Pythons
-      - name: Install the other Python versions
-        run: |
-          for version in 3.12 3.13 3.14 3.15; do
-            micromamba create --yes --quiet --prefix "/opt/python$version" --override-channels --channel conda-forge \
-              "python=$version"
-            ln -s "/opt/python$version/bin/python$version" /usr/local/bin/
-          done
+      - uses: ./.github/actions/python
+      - uses: actions/setup-go@v7 # for etc/dev/require-restic
+        with:
+          go-version: "1.27"
+          cache: false
       - run: make test-full SHARD=${{ matrix.shard }}
 
   newest:
@@ -53,7 +50,11 @@ jobs:
           persist-credentials: false
           fetch-depth: 0 # the tests run earlier releases
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: mamba-org/setup-micromamba@v3 # for etc/dev/require-rclone
+      - uses: ./.github/actions/python
+      - uses: actions/setup-go@v7 # for etc/dev/require-restic
+        with:
+          go-version: "1.27"
+          cache: false
       - run: make test-newest SHARD=${{ matrix.shard }}
 
   audit:
@@ -64,4 +65,5 @@ jobs:
       - uses: actions/checkout@v7
         with:
           persist-credentials: false
+      - uses: ./.github/actions/python
       - run: make audit
