@@ -24,7 +24,7 @@ RUN apt-get update \
 RUN groupadd --gid 10001 callfs \
     && useradd --uid 10001 --gid 10001 --home-dir /var/lib/callfs --no-create-home --shell /usr/sbin/nologin callfs \
     && install -d -o callfs -g callfs -m 750 /var/lib/callfs /join \
-    && ln -s /opt/callfs/bin/callfs /usr/local/bin/callfs
+    && ln -s /opt/callfs/bin/callfs /opt/callfs/bin/python3 /usr/local/bin/
 COPY --from=build /opt/callfs /opt/callfs
 COPY --from=build /usr/share/doc/callfs /usr/share/doc/callfs
 
