@@ -89,7 +89,8 @@ def copy(source, target):
 @pytest.fixture
 def source(tmp_path):
     source = tmp_path / "source"
-    for name in ("callfs/a.py", "twisted/b.py", "debian/requirements.txt", "etc/bundle/c.txt", ".dockerignore"):
+    inputs = ("callfs/a.py", "twisted/b.py", "debian/requirements.txt", "etc/bundle/c.txt")
+    for name in (*inputs, ".dockerignore", ".python-version"):
         change(source / name, COMMIT_TIME + 5)
     os.utime(shutil.copy(SOURCE / "debian/copy-source", source / "debian"), (0, 0))
     return source
