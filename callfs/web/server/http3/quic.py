@@ -58,6 +58,7 @@ class ServerQuicConnection(QuicConnection):
         self._total_held -= count
         if stream_id in self._held:
             self._held[stream_id] -= count
+            self._review_window(stream_id)
 
     def release_connection_credit(self, count: int) -> None:
         """Return the credit for discarded data to the connection window, but not to the stream's window."""
@@ -66,6 +67,12 @@ class ServerQuicConnection(QuicConnection):
     def enlarge_window(self, stream_id: int, size: int) -> None:
         """Enlarge a stream's receive window, so that the client can send further ahead of the route."""
         self._large_window_bytes[stream_id] = size
+        self._review_window(stream_id)
+
+    def _review_window(self, stream_id: int) -> None:
+        """Recompute a stream's credit. aioquic does so only for new data, and the client may be blocked."""
+        if (stream := self._streams.get(stream_id)) is not None:
+            self._streams_credited[stream_id] = stream
 
     def forget_request(self, stream_id: int) -> None:
         """Drop the flow-control state of a finished request."""
