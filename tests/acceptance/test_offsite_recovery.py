@@ -110,7 +110,7 @@ def test_damaged_snapshot_files_are_named_and_skipped(site, provider, new_node):
     emptied, changed = (next(provider.directory.glob(f"snapshots/{each}*")) for each in older)
     emptied.write_bytes(b"")
     changed.write_bytes(changed.read_bytes()[::-1])
-    remedies = [f"delete the file snapshots/{each.name} from the repository" for each in (emptied, changed)]
+    remedies = [f"move the file snapshots/{each.name} out of the repository" for each in (emptied, changed)]
 
     output = run("restore", site, new_node(), "--to", out := site.node.folder / "out")
     assert ([each in output for each in remedies], "message_type" in output) == ([True, True], False)
@@ -125,6 +125,16 @@ def test_damaged_snapshot_files_are_named_and_skipped(site, provider, new_node):
     emptied.unlink()
     changed.unlink()
     assert (site.back_up("--keep=1")["ok"], site.finding()["alarm"], len(ids(site))) == (True, None, 1)
+
+
+@both_versions
+def test_a_damaged_copy_in_the_cache_is_not_blamed_on_the_repository(site):
+    first = site.back_up("--keep=9")["snapshot"]
+    (cached,) = site.backups.glob(f".offsite-cache/*/snapshots/*/{first}*")
+    cached.chmod(0o600)
+    cached.write_bytes(cached.read_bytes()[::-1])
+    assert "damaged" not in run("backup", site, site.node, "--keep=9")
+    assert (ids(site)[0], site.finding()["alarm"]) == (first, None)
 
 
 @follows_advice("callfs.jobs.health.second_copy", "the server to keep")

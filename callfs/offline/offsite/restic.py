@@ -20,6 +20,7 @@ from typing import Any
 from callfs.offline.offsite import messages
 from callfs.offline.offsite.repository import CA_FILE, Repository
 from callfs.offline.reporting import SILENT, CommandFailed, Reporter
+from callfs.runtime.file_status import matching
 
 _LOCAL_PROGRAMS = "/usr/local/bin"
 _INHERITED = ("PATH", "HOME", "TMPDIR", "TZ", "SSH_AUTH_SOCK", "AWS_EC2_METADATA_DISABLED")
@@ -87,6 +88,7 @@ class Restic:
         self.inherited: tuple[int, ...] = ()
         self.has_skipped_damage = False
         self.warnings = ""
+        self._cache = cache
         self._is_probe = is_probe
         self._report = report
         self._process: subprocess.Popen[str] | None = None
@@ -148,6 +150,12 @@ class Restic:
                 if is_first:
                     self._report.say(f"Waiting for another process, which has locked {self.repository}.")
                 time.sleep(_LOCK_POLL_SECONDS)
+
+    def drop_cached_snapshots(self) -> bool:
+        """Make the next command read the snapshots from the repository. Return whether there is a cache."""
+        for entry in matching(self._cache, "*/snapshots/*") if self._cache else ():
+            shutil.rmtree(entry)
+        return self._cache is not None
 
     def interrupt(self) -> None:
         """Tell a running command to stop. Any thread may call this."""

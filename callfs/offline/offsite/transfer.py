@@ -39,6 +39,8 @@ class Sent(NamedTuple):
 def list_snapshots(restic: Restic, report: Reporter = SILENT) -> list[Snapshot]:
     """Return the snapshots of CallFS, and warn of those that cannot be read. This needs only read access."""
     listing, errors = _list_readable(restic)
+    if messages.damaged_snapshots(errors) and restic.drop_cached_snapshots():
+        listing, errors = _list_readable(restic)  # an older restic does not replace a damaged copy in its cache
     if damage := _describe_damaged_snapshots(restic, errors):
         report.warn(f"Warning: {damage}. A damaged snapshot is skipped, although it may be the newest.")
     elif re.search("ignoring|could not load", errors, re.IGNORECASE):
@@ -77,7 +79,7 @@ def _describe_damaged_snapshots(restic: Restic, errors: str) -> str:
     ids = [each for each in _snapshot_ids(restic) if each.startswith(damaged)] if damaged else []
     # An older restic has no command that removes such a snapshot.
     return "; ".join(
-        f"the snapshot {each[:8]} is damaged, so delete the file snapshots/{each} from the repository"
+        f"the snapshot {each[:8]} is damaged, so move the file snapshots/{each} out of the repository"
         for each in sorted(ids)
     )
 
@@ -145,7 +147,11 @@ def check(restic: Restic, number: int, shares: int) -> None:
         restic.run("check", *options)
     except ResticFailed as error:
         if messages.shows_damage(error.errors):
-            raise RepositoryDamaged(_describe_damaged_snapshots(restic, error.errors) or str(error)) from None
+            if messages.damaged_snapshots(error.errors):
+                restic.drop_cached_snapshots()
+                if damage := _describe_damaged_snapshots(restic, _list_readable(restic)[1]):
+                    raise RepositoryDamaged(f"{damage}; {error}") from None
+            raise RepositoryDamaged(str(error)) from None
         raise
 
 
