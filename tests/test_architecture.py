@@ -206,7 +206,11 @@ IGNORE_FILE_ERRORS = {
         "offline.blob_tree",
         "offline.offsite.repository",
     ),
-    "the error is reported elsewhere": ("jobs.health.machine", "runtime.portable.windows_os"),
+    "the error is reported elsewhere": (
+        "cli.importing.command",
+        "jobs.health.machine",
+        "runtime.portable.windows_os",
+    ),
     "the answer only selects advice, or an optional step": (
         "cli.setup.logins",
         "daemon.foreign_files",

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+from contextlib import suppress
 
 from twisted.logger import Logger
 
@@ -44,8 +45,9 @@ def write_sidecar(layout: BlobLayout, blob_id: str, sidecar: bytes | None) -> No
             error=error.strerror or str(error),
         )
         delete_sidecar(layout, blob_id)
-    if not lexists(layout.blob_path(blob_id)):  # deleted in the meantime
-        delete_sidecar(layout, blob_id)
+    with suppress(OSError):
+        if not lexists(layout.blob_path(blob_id)):  # deleted in the meantime
+            delete_sidecar(layout, blob_id)
 
 
 def delete_sidecar(layout: BlobLayout, blob_id: str) -> None:

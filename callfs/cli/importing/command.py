@@ -22,7 +22,6 @@ from callfs.client.servers import clean_key, trusting
 from callfs.config.loader import LoadedConfig
 from callfs.config.references import configured_paths
 from callfs.errors import InvalidPath
-from callfs.runtime.file_status import is_file
 lazy from callfs.cli.importing.bucket import BucketSource
 lazy from callfs.cli.importing.server import KEY_VARIABLE, ServerSource, split_url
 
@@ -100,7 +99,7 @@ def _open_source(loaded: LoadedConfig, source: str, destination: str, move: bool
             raise UsageFailure("--ca-file applies only if the source is a URL")
         own = overlap.own_paths(config)
         if move:
-            own += filter(is_file, configured_paths(loaded))
+            own += filter(os.path.isfile, configured_paths(loaded))  # the import cannot move an inaccessible one
         return DirectorySource(source, overlap.check_directory(source, own))
     if move:
         raise UsageFailure("--move applies only to a local source")

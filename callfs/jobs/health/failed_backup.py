@@ -57,10 +57,11 @@ def _recorded(config: Config, now: float) -> Iterator[Finding]:
         failed = [each for each in read_backups(config) if each.failure]
         if (finding := check_backups({node: failed}, [node], timestamp, max_age, False)[0]).needs_action:
             yield finding
-    for path in second_copy.record_paths(config):
-        if abs(now - path.stat().st_mtime) < _SAME_RUN_SECONDS:
-            yield from (replace(each, node=node) for each in second_copy.check_record(path) if each.alarm)
-    for path in offsite.record_paths(config):
-        record = offsite.read_record(path)
-        if record is not None and record.failure and abs(now - path.stat().st_mtime) < _SAME_RUN_SECONDS:
-            yield replace(offsite.describe(path, record, timestamp, max_age), node=node)
+    with suppress(OSError):  # a failed data disk must not prevent the notification
+        for path in second_copy.record_paths(config):
+            if abs(now - path.stat().st_mtime) < _SAME_RUN_SECONDS:
+                yield from (replace(each, node=node) for each in second_copy.check_record(path) if each.alarm)
+        for path in offsite.record_paths(config):
+            record = offsite.read_record(path)
+            if record is not None and record.failure and abs(now - path.stat().st_mtime) < _SAME_RUN_SECONDS:
+                yield replace(offsite.describe(path, record, timestamp, max_age), node=node)

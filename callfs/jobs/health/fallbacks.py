@@ -142,8 +142,8 @@ def _kernel_version() -> tuple[int, ...]:
 
 def _check_mount_namespace() -> Iterator[Finding]:
     """Report a service in a container that forbids mount namespaces. systemd then starts it without one."""
-    is_service_in_container = os.getppid() == 1 and bool(read_attribute(_CONTAINER))
-    if is_service_in_container and not os.statvfs("/usr").f_flag & os.ST_RDONLY:
+    is_service = os.getppid() == 1 and "INVOCATION_ID" in os.environ
+    if is_service and read_attribute(_CONTAINER) and not os.statvfs("/usr").f_flag & os.ST_RDONLY:
         yield _note(
             about(Kind.SANDBOX),
             "systemd has not restricted the daemon's view of the file system, so only file permissions limit it",

@@ -49,10 +49,17 @@ def check_machine(config: Config, pid: int | None, acme: AcmeState | None = None
         *check_copy_on_write(config),
         *check_certificates(config),
         *([check_acme(config, time.time(), acme)] if config.server.acme_domains else []),
-        *check_offsite(config, time.time_ns() // 1000),
-        *check_second_copies(config),
+        *_check_backup_records(config),
         _open_files(pid),
     ]
+
+
+def _check_backup_records(config: Config) -> list[Finding]:
+    """Check the records on the data disk. If it has failed, the findings of the other checks matter most."""
+    try:
+        return [*check_offsite(config, time.time_ns() // 1000), *check_second_copies(config)]
+    except OSError as error:
+        return [Finding(Code.NOT_CHECKED, about(Kind.BACKUP_RECORDS), f"not checked: {error}", is_advisory=True)]
 
 
 def machine_id() -> str:

@@ -7,6 +7,7 @@ is recent enough for a read. Workers read the database file directly.
 
 import sqlite3
 import struct
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, cast
 
@@ -304,8 +305,9 @@ class SharedState:
 
     def close_if_removed(self) -> None:
         """Close a replaced state even if no reads arrive, because it occupies disk space while it is open."""
-        if self.readers is not None and not exists(self._directory / self.file_name):
-            self.close_readers()
+        with suppress(OSError):  # the next call tries again
+            if self.readers is not None and not exists(self._directory / self.file_name):
+                self.close_readers()
 
     def _on_state_removed(self, name: str) -> None:
         if name == self.file_name:

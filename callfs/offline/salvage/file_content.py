@@ -114,8 +114,14 @@ class ContentFinder:
         if number in _FIXED_PLACES:
             return placement(_FIXED_PLACES[number], None, layout)
         rows = self._remains.find("places", number)
-        is_own = not rows and is_blob_id(blob_id) and exists(self._own.blobs.path(blob_id))
+        is_own = not rows and is_blob_id(blob_id) and self._may_be_on_disk(blob_id)
         return placement(LOCAL_KIND, self._own.instance.id if is_own else rows[0][2])
+
+    def _may_be_on_disk(self, blob_id: str) -> bool:
+        try:
+            return exists(self._own.blobs.path(blob_id))
+        except OSError:
+            return True  # the file is kept, and a later check of its content reports the error
 
     def is_on_disks(self, blob: BlobRef) -> bool:
         """Return whether the survey of the disks covers some content."""

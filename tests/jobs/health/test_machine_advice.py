@@ -1,5 +1,6 @@
 """Following the advice about a machine ends each finding. Faults of the kernel and of disks are simulated."""
 
+import time
 from dataclasses import replace
 from datetime import datetime, timedelta
 from pathlib import Path
@@ -11,6 +12,7 @@ from callfs.cli.tls import self_signed_pair
 from callfs.config.schema import BackendConfig, Config, MetadataStoreConfig, ServerConfig
 from callfs.jobs.health import machine
 from callfs.jobs.health.arrays import check_arrays, check_btrfs
+from callfs.jobs.health.failed_backup import find_or_record_failure
 from callfs.runtime.disk_space import DiskState
 from tests.fs.test_arrays import build
 from tests.support.advice import follows_advice
@@ -73,7 +75,8 @@ def test_a_missing_directory(config, tmp_path):
 def test_an_inaccessible_directory(config, tmp_path):
     config = replace(config, backend=BackendConfig(localfs_root_path=tmp_path / "disk/inner/data"))
     (tmp_path / "disk").symlink_to("disk")  # unlike a mode, a loop also stops root
-    assert "may enter" in steps(machine.check_directories(config))
+    assert "may enter" in steps(machine.check_machine(config, None))
+    assert "the scheduled backup failed" in find_or_record_failure(config, time.time())[0].text
     (tmp_path / "disk").unlink()
     config.backend.localfs_root_path.mkdir(parents=True)
     assert not steps(machine.check_directories(config))
