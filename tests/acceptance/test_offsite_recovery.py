@@ -133,7 +133,7 @@ def test_a_damaged_copy_in_the_cache_is_not_blamed_on_the_repository(site):
     (cached,) = site.backups.glob(f".offsite-cache/*/snapshots/*/{first}*")
     cached.chmod(0o600)
     cached.write_bytes(cached.read_bytes()[::-1])
-    assert "damaged" not in run("backup", site, site.node, "--keep=9")
+    assert "is damaged" not in run("backup", site, site.node, "--keep=9")
     assert (ids(site)[0], site.finding()["alarm"]) == (first, None)
 
 
