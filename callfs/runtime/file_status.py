@@ -62,3 +62,7 @@ def _mode(path: _Name, *, follow_symlinks: bool = True) -> int | None:
         return os.stat(path, follow_symlinks=follow_symlinks).st_mode
     except _MISSING:
         return None
+    except PermissionError as error:
+        # The path itself may not exist. The cause is the deepest directory above it that can still be examined.
+        error.filename = next((str(each) for each in Path(path).parents if os.access(each, os.F_OK)), path)
+        raise

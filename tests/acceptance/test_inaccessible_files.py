@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.tools, pytest.mark.root]
 WITHOUT_PRIVILEGES = ("setpriv", "--bounding-set=-dac_override,-dac_read_search", "--inh-caps=-all")
 TWISTD = (os.path.join(os.path.dirname(sys.executable), "twistd"), "--nodaemon", "--pidfile=", "callfs")
 CALLFS = (sys.executable, "-m", "callfs")
-WRONG_CLAIMS = ("empty", "restore", "not exist", "n't exist", "there is no", "Traceback")
+WRONG_CLAIMS = ("empty", "restore", "not exist", "n't exist", "there is no", "restoring", "Traceback")
 
 
 def files_below(directory):

@@ -4,7 +4,6 @@ import json
 import os
 import random
 import shlex
-import shutil
 import signal
 import threading
 from contextlib import ExitStack, closing
@@ -116,9 +115,8 @@ def test_damaged_snapshot_files_are_named_and_skipped(site, provider, new_node):
     assert ([each in output for each in remedies], "message_type" in output) == ([True, True], False)
     assert (out / "newest").read_bytes() == b"new"
 
-    shutil.rmtree(site.backups / ".offsite-cache")  # it has intact copies
     output = run("backup", site, site.node, "--keep=1", status=1)
-    assert (len(ids(site)), "message_type" in output) == (2, False)
+    assert (len(ids(site)), "message_type" in output, "restic check" in output) == (2, False, False)
     assert site.finding()["code"] == "offsite_damaged"
     assert all(each in output and each in site.finding()["text"] for each in remedies)
 

@@ -12,7 +12,15 @@ from typing import NoReturn
 
 from callfs.cli.files.copiers import Copier
 from callfs.cli.files.excludes import Excludes, is_sync_state
-from callfs.cli.files.failures import ChangedSinceListing, NameCollision, Skipped, UsageFailure, is_fatal
+from callfs.cli.files.failures import (
+    EXPECTED_ERRORS,
+    ChangedSinceListing,
+    NameCollision,
+    Skipped,
+    UsageFailure,
+    format_error,
+    is_fatal,
+)
 from callfs.cli.files.local_tree import RENAME_NAME, fold
 from callfs.cli.files.pairing import Pair, pair_entries
 from callfs.cli.files.private_copies import PrivateCopies
@@ -314,6 +322,8 @@ class Synchronizer:
                 f"not copied because {self._target.locate(target.path)} matches --exclude; rename one of them or "
                 "exclude both"
             )
+        if target is not None and target.kind is Kind.UNKNOWN:
+            _skip_unknown(self._target, target)
         if target is not None and not target.is_copyable:
             raise Skipped(
                 f"skipped because {self._target.locate(target.path)} is {target.kind.value}; remove it first"
@@ -777,6 +787,16 @@ def _attributes_differ(source: Item, target: Item) -> bool:
     if source.entry is None or target.entry is None:
         return source.mtime != target.mtime
     return _ATTRIBUTES(source.entry) != _ATTRIBUTES(target.entry)
+
+
+def _skip_unknown(tree: Tree, item: Item) -> NoReturn:
+    """Skip an entry whose target cannot be examined, and give the reason. That target may be intact."""
+    try:
+        _raise_lookup_error(tree, item)
+    except EXPECTED_ERRORS as error:
+        if is_fatal(error):
+            raise
+        raise Skipped(f"skipped because its target cannot be examined: {format_error(error)}") from error
 
 
 def _raise_lookup_error(tree: Tree, item: Item) -> NoReturn:

@@ -78,6 +78,11 @@ def damaged_snapshots(errors: str) -> tuple[str, ...]:
     return tuple(start for line in _damage_in(errors) for start in _SNAPSHOT_FILE.findall(line))
 
 
+def shows_damage_beyond_snapshots(errors: str) -> bool:
+    """Return whether a command has found damage in anything but the files of snapshots."""
+    return not all(map(_SNAPSHOT_FILE.search, _damage_in(errors)))
+
+
 def _damage_in(errors: str) -> list[str]:
     results = [line for line in _REQUEST.sub("", errors).splitlines() if not re.search(r"\b(locks?|cache)\b", line)]
     return list(filter(_DAMAGE.search, results))

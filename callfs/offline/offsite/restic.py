@@ -88,7 +88,6 @@ class Restic:
         self.inherited: tuple[int, ...] = ()
         self.has_skipped_damage = False
         self.warnings = ""
-        self._cache = cache
         self._is_probe = is_probe
         self._report = report
         self._process: subprocess.Popen[str] | None = None
@@ -105,6 +104,8 @@ class Restic:
             self._environment.pop("TMPDIR", None)
         self._environment.update(repository.variables)
         self._check_version(program, tolerates_old)
+        if cache is not None:
+            _drop_cached_snapshots(cache)
 
     def _check_version(self, program: str, tolerates_old: bool) -> None:
         """Refuse an old restic, whose errors would blame the repository. An unknown format may be a newer one."""
@@ -150,12 +151,6 @@ class Restic:
                 if is_first:
                     self._report.say(f"Waiting for another process, which has locked {self.repository}.")
                 time.sleep(_LOCK_POLL_SECONDS)
-
-    def drop_cached_snapshots(self) -> bool:
-        """Make the next command read the snapshots from the repository. Return whether there is a cache."""
-        for entry in matching(self._cache, "*/snapshots/*") if self._cache else ():
-            shutil.rmtree(entry)
-        return self._cache is not None
 
     def interrupt(self) -> None:
         """Tell a running command to stop. Any thread may call this."""
@@ -242,6 +237,18 @@ class Restic:
         if len(text) > _MAX_MESSAGE:
             text = f"{text[: _MAX_MESSAGE // 2]} ... {text[-_MAX_MESSAGE // 2 :]}"
         return "".join(character if character.isprintable() else "?" for character in text)
+
+
+def _drop_cached_snapshots(cache: Path) -> None:
+    """
+    Make restic read the small files of the snapshots from the repository.
+
+    An intact copy would hide damage that a restore then meets. An older restic also trusts a damaged copy, and the
+    repository would get the blame.
+    """
+    with suppress(OSError):  # restic cannot use such a cache either
+        for directory in matching(cache, "*/snapshots/*"):
+            shutil.rmtree(directory)
 
 
 def _stop(process: subprocess.Popen[str]) -> None:

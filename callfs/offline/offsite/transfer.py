@@ -39,8 +39,6 @@ class Sent(NamedTuple):
 def list_snapshots(restic: Restic, report: Reporter = SILENT) -> list[Snapshot]:
     """Return the snapshots of CallFS, and warn of those that cannot be read. This needs only read access."""
     listing, errors = _list_readable(restic)
-    if messages.damaged_snapshots(errors) and restic.drop_cached_snapshots():
-        listing, errors = _list_readable(restic)  # an older restic does not replace a damaged copy in its cache
     if damage := _describe_damaged_snapshots(restic, errors):
         report.warn(f"Warning: {damage}. A damaged snapshot is skipped, although it may be the newest.")
     elif re.search("ignoring|could not load", errors, re.IGNORECASE):
@@ -147,11 +145,10 @@ def check(restic: Restic, number: int, shares: int) -> None:
         restic.run("check", *options)
     except ResticFailed as error:
         if messages.shows_damage(error.errors):
-            if messages.damaged_snapshots(error.errors):
-                restic.drop_cached_snapshots()
-                if damage := _describe_damaged_snapshots(restic, _list_readable(restic)[1]):
-                    raise RepositoryDamaged(f"{damage}; {error}") from None
-            raise RepositoryDamaged(str(error)) from None
+            causes = [_describe_damaged_snapshots(restic, error.errors)]
+            if not causes[0] or messages.shows_damage_beyond_snapshots(error.errors):
+                causes.append(str(error))
+            raise RepositoryDamaged("; ".join(filter(None, causes))) from None
         raise
 
 

@@ -367,6 +367,23 @@ def test_unreadable_local_directory(
     assert [entry.name for entry in files.list(home, recursive=True)] == ["a", "broken", "f", "z"]
 
 
+def test_a_target_that_cannot_be_examined(run: Run, files: Client, folder: Path, home: str, monkeypatch) -> None:
+    files.write(f"{home}/t/denied", b"new")
+    real, target = os.stat, create(folder / "down", "denied")
+    before = (target / "denied").read_bytes()
+
+    def failing(path, *arguments, **keywords):
+        if str(path).endswith("denied"):
+            raise OSError(errno.EACCES, "Permission denied")
+        return real(path, *arguments, **keywords)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "stat", failing)
+        errors = run("sync", "--delete", f":{home}/t", "down", status=1).stderr
+    assert ("Permission denied" in errors, "remove it" in errors) == (True, False), errors
+    assert (target / "denied").read_bytes() == before
+
+
 def test_unfinished_transfers_are_not_copied(run: Run, files: Client, folder: Path, home: str) -> None:
     """The temporary files of transfers are left out in both directions, but not files with a similar name."""
     create(folder / "t", ".f.0123456789abcdef.callfs-part", "mine.callfs-part")
