@@ -11,7 +11,7 @@ import pytest
 from tests.manual.test_setup import SELF_SIGNED, fail, on_first
 from tests.manual.test_setup_service import KILL, bare, create_tree, running_tree  # noqa: F401
 from tests.support.manual import block
-from tests.support.releases import extract_release
+from tests.support.releases import PREVIOUS_RELEASE, extract_release
 
 pytestmark = pytest.mark.timeout(400)
 
@@ -51,8 +51,9 @@ def package_of(machine, tree):
 
 
 @pytest.fixture(scope="module")
-def old_package(tmp_path_factory):
-    return extract_release(tmp_path_factory.mktemp("released")) / "callfs"
+def old_package(request, tmp_path_factory):
+    version = getattr(request, "param", PREVIOUS_RELEASE)
+    return extract_release(tmp_path_factory.mktemp("released"), version) / "callfs"
 
 
 @pytest.fixture
@@ -83,7 +84,10 @@ def assert_serves(machine, tree, *files):
     assert machine.run("find /var/lib/callfs /opt/callfs -maxdepth 1 -name '*upgrade*'") == ""
 
 
-def test_a_failed_upgrade_is_undone(released):
+@pytest.mark.parametrize(
+    ("old_package", "knows_the_copy"), [(PREVIOUS_RELEASE, True), ("0.6.0", False)], indirect=["old_package"]
+)
+def test_a_failed_upgrade_is_undone(released, knows_the_copy):
     machine = released
     machine.run("touch /run/fail-early; truncate -s +1T /var/lib/callfs/callfs.sqlite3")
     fail(machine, UPGRADE, 1, "to save and migrate the metadata, but only")
@@ -118,6 +122,9 @@ def test_a_failed_upgrade_is_undone(released):
         1,
         "was interrupted; run 'callfs setup'",
     )
+    if knows_the_copy:
+        fail(machine, "runuser -u callfs -- callfs server", 1, "was interrupted; run 'callfs setup'")
+        fail(machine, "callfs setup --install-only --yes", 1, ROLLED_BACK)
     machine.run("systemctl start callfs; callfs put large /latest")
     fail(machine, UPGRADE, 1, ROLLED_BACK)
     assert_serves(machine, OLD, "later", "latest")

@@ -147,11 +147,12 @@ def test_django_storages(daemon, fetch, s3_admin):
 
 
 def test_aws_sdk_for_javascript(daemon, name, tmp_path):
+    # The version is the newest that all four packages have.
     packages = ("client-s3", "lib-storage", "s3-presigned-post", "s3-request-presigner")
     environment = {
         "PATH": os.environ["PATH"],
         "HOME": str(tmp_path),
-        "NODE_PATH": str(node_modules("3.1203.0", *(f"@aws-sdk/{each}" for each in packages))),
+        "NODE_PATH": str(node_modules("3.1197.0", *(f"@aws-sdk/{each}" for each in packages))),
         "AWS_EC2_METADATA_DISABLED": "true",
         "AWS_ENDPOINT_URL": s3_endpoint(daemon),
         "AWS_REGION": "auto",
