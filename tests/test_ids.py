@@ -8,9 +8,11 @@ from hypothesis import strategies as st
 from callfs.ids import blob_created_at, is_blob_id, new_blob_id, new_inode_id, new_inode_ids, new_small_blob_id
 
 INSTANTS = st.integers(0, (1 << 48) * 1000 - 1)
+BLOB_INSTANTS = st.integers(0, (1 << 45) * 1000 - 1)
+"""A blob ID has 45 bits for its time, which last until the year 3084."""
 
 
-@given(INSTANTS, INSTANTS)
+@given(BLOB_INSTANTS, BLOB_INSTANTS)
 def test_blob_ids_carry_their_time(at: int, later: int) -> None:
     """A blob id tells to the millisecond when it was made, and ids sort by that."""
     first, second = (new_blob_id(instant, secrets.token_bytes) for instant in (at, later))

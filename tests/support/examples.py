@@ -2,13 +2,16 @@
 
 import os
 
-from hypothesis import settings
+from hypothesis import Phase, settings
 
 TIMES = int(os.environ.get("FUZZ", "0"))
 """How many times as many examples ``make fuzz`` wants; 0 without it."""
 
-settings.register_profile("test", deadline=None, derandomize=True, database=None)
-settings.register_profile("fuzz", deadline=None, max_examples=100 * max(TIMES, 1), print_blob=True)
+_PHASES = [each for each in Phase if each is not Phase.explain]
+"""That phase runs Git, which an unmarked test may not, and the refusal would hide the failing example."""
+
+settings.register_profile("test", deadline=None, phases=_PHASES, derandomize=True, database=None)
+settings.register_profile("fuzz", deadline=None, phases=_PHASES, max_examples=100 * max(TIMES, 1), print_blob=True)
 
 
 def use_profile() -> None:
