@@ -131,12 +131,14 @@ def test_a_failed_upgrade_is_undone(released, knows_the_copy):
     machine.run("systemctl start callfs-backup")
 
     # The old program is run by hand while the upgrade waits for its first start.
-    machine.run(f"systemctl stop callfs; {UPGRADE}; test -e {COPY}/saved")
-    machine.run(f"{AS_SERVICE} /opt/callfs/previous/bin/callfs server > by-hand.log 2>&1 & old=$!")
-    machine.wait_for("curl -fsS --cacert /etc/callfs/self-signed.crt https://files.example.org/health/ready")
-    machine.run("callfs put large /by-hand; kill $old; wait $old")
-    fail(machine, UPGRADE.replace(" --install-only", ""), 1, ROLLED_BACK)
-    assert_serves(machine, OLD, "by-hand")
+    # One that knows the copy would end the upgrade by becoming ready, so that there is nothing to undo.
+    if not knows_the_copy:
+        machine.run(f"systemctl stop callfs; {UPGRADE}; test -e {COPY}/saved")
+        machine.run(f"{AS_SERVICE} /opt/callfs/previous/bin/callfs server > by-hand.log 2>&1 & old=$!")
+        machine.wait_for("curl -fsS --cacert /etc/callfs/self-signed.crt https://files.example.org/health/ready")
+        machine.run("callfs put large /by-hand; kill $old; wait $old")
+        fail(machine, UPGRADE.replace(" --install-only", ""), 1, ROLLED_BACK)
+        assert_serves(machine, OLD, "by-hand")
 
     # The start fails, but systemd's next attempt succeeds and accepts a file just before the setup stops it.
     retry = "rm /run/fail-early; systemctl start callfs; callfs put large /raced"

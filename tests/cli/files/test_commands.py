@@ -320,7 +320,7 @@ def test_commands_start_fast() -> None:
     assert others <= {
         f"callfs.runtime{name}"
         for name in ("", ".quantities", ".durable_files", ".imports", ".mounts", ".disk_check", ".file_owner")
-    } | {"callfs.runtime.portable", "callfs.runtime.tls_client"}
+    } | {"callfs.runtime.file_status", "callfs.runtime.portable", "callfs.runtime.tls_client"}
 
 
 def test_help_is_whole() -> None:
