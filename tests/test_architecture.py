@@ -19,6 +19,8 @@ MODULES = {
 
 VALUES = (
     "callfs",
+    "callfs.formats",
+    "callfs.migrations",
     "callfs.model",
     "callfs.errors",
     "callfs.paths",
@@ -49,6 +51,17 @@ LEVELS = (
     ("daemon", "callfs.tap", "callfs.__main__"),
 )
 """A module imports from its own level and from those above it in this table."""
+
+MIGRATIONS = {
+    "config": ("config",),
+    "metadata": ("exports", "postgres", "raft", "redis", "sqlite", "stores"),
+    "storage": ("findings",),
+    "jobs": ("links", "notifications"),
+    "offline": ("backups",),
+    "cli": ("sync_state",),
+    "client": ("logins",),
+}
+"""The modules and subpackages of ``callfs.migrations``, by the package whose part they are in the rules below."""
 
 PURE = (
     "raft",
@@ -100,70 +113,6 @@ COMMANDS_THAT_BUILD_A_NODE = (
     "callfs.cli.setup.checks",
     "callfs.cli.exporting.services",
 )
-
-KNOW_THE_UPGRADE_LEVEL = {
-    "older nodes would take the result of valid commands for corruption": ("offline.salvage.fencing",),
-    "older nodes cannot store a record that only newer nodes need": ("cli.fsck.rewinds",),
-    "older nodes would report a new object in the bucket as foreign": (
-        "jobs.bucket.claim",
-        "jobs.bucket.peer_probe",
-    ),
-    "older nodes cannot report their settings and their space": ("jobs.bucket.recall",),
-    "a read would return an empty or incomplete answer instead of 503": (
-        "auth.attempts",
-        "fs.accounts.writer",
-        "fs.buckets.service",
-        "fs.changes.feed",
-        "fs.history.service",
-        "fs.policies",
-        "fs.usage_reports",
-        "fs.users",
-        "fs.webhooks.registry",
-        "jobs.health.store",
-        "jobs.redundancy.lost_files",
-        "jobs.redundancy.status",
-    ),
-    "a request must be refused although its commands would succeed, or before it has any effect": (
-        "cli.metadata.commands",
-        "fs.accounts.display_names",
-        "fs.accounts.invitations",
-        "fs.accounts.keys",
-        "fs.accounts.second_factors",
-        "fs.deliveries",
-        "fs.erase.survey",
-        "fs.handles.unfinished",
-        "fs.history.withdrawing",
-        "fs.imports.service",
-        "fs.links.shared",
-        "fs.publishing",
-        "jobs.redundancy.safe_stop",
-        "jobs.redundancy.scans",
-        "web.internal.encryption",
-        "web.internal.nodes",
-    ),
-    "background work must not start": (
-        "fs.accounts.registry",
-        "jobs.maintenance_lease",
-        "jobs.redundancy.reconciler",
-        "jobs.redundancy.scrubber",
-        "jobs.rewinds.watch",
-        "jobs.stored_alarms",
-        "jobs.usage",
-        "storage.shards.labels",
-    ),
-    "older nodes would neither keep a record current nor honor it": (
-        "fs.accounts.last_use",
-        "fs.leftovers",
-        "fs.failed_replacements",
-        "fs.handles.file",
-    ),
-    "content is placed before its command exists": ("daemon.metadata", "storage.content.new_content"),
-    "an empty file must not be created if older nodes would refuse its lock": ("fs.drive_session",),
-    "a backup must be found before the upload, because older nodes record no vacancy": ("fs.write.vacated",),
-    "clients fall back to a single request after 404, but not after 503": ("fs.uploads.shared",),
-    "an upload must be marked in a way that older nodes understand": ("fs.handles.upload",),
-}
-"""The modules that may ask for the level of a rolling upgrade, by reason. All others just apply their commands."""
 
 GUARD_NAME = re.compile(r"(may|is|has|check)_\w+|now|earliest|lower_bound|credential_clock|held_from")
 """The names of the functions that a component asks before it deletes, accepts or expires something."""
@@ -244,8 +193,10 @@ def folder(module: str) -> str:
 
 
 def package(module: str) -> str:
-    """The folder right below the package in which a module is."""
-    return folder(module).split("/")[0]
+    """The folder right below the package in which a module is, or the one that a migration serves."""
+    if module.startswith("callfs.migrations."):
+        return next(served for served, names in MIGRATIONS.items() if module.split(".")[2] in names)
+    return "." if module == "callfs.migrations" else folder(module).split("/")[0]
 
 
 def level(module: str) -> int:
@@ -324,6 +275,11 @@ def test_no_packages_import_each_other() -> None:
     siblings = graphlib.TopologicalSorter()
     for module, name in edges():
         importer, imported = module.split("."), name.split(".")
+        if (importer[1:2] == ["migrations"]) != (imported[1:2] == ["migrations"]):
+            # A store and its migration use each other, so only the package that the migration serves counts.
+            importer, imported = ["callfs", package(module)], ["callfs", package(name)]
+            if "." in (importer[1], imported[1]):
+                continue
         for depth, (one, other) in enumerate(zip(importer, imported, strict=False), 1):
             if one != other:
                 siblings.add(".".join(importer[:depth]), ".".join(imported[:depth]))
@@ -367,17 +323,6 @@ def test_no_method_is_reassigned() -> None:
     pattern = re.compile(rf"method-assign|\.(?<!self\.)(?:{'|'.join(methods)}) = ")
     found = {(module, text) for module, path in MODULES.items() for text in pattern.findall(path.read_text())}
     assert found <= {("callfs.metadata.sqlite.effects", ".replications = ")}  # a field with the name of a method
-
-
-def test_few_modules_know_the_upgrade_level() -> None:
-    """Older nodes are handled by ``callfs.metadata.rolling_upgrade``, where a command enters the store."""
-    asking = {
-        module.removeprefix("callfs.")
-        for module, path in MODULES.items()
-        if package(module) != "metadata"
-        and re.search(r"\.supports\(|(?<![\w.])require\(.*Feature", path.read_text())
-    }
-    assert asking == {module for modules in KNOW_THE_UPGRADE_LEVEL.values() for module in modules}
 
 
 def test_an_error_is_not_taken_for_a_missing_file() -> None:

@@ -16,7 +16,7 @@ The log is compacted at checkpoints. A member that is too far behind receives a 
 ``ready_loop.py``          The loop that feeds the core and executes its output
 ``ticker.py``              The timer for the core's ticks, which sleeps while the node is idle
 ``proposals.py``           Proposed commands that are waiting for their results
-``command_envelope.py``    Client sessions and command versions, for exactly-once execution
+``command_envelope.py``    Client sessions, for exactly-once execution
 ``applier.py``             Application of committed entries to the state machine
 ``reads.py``               Pending linearizable reads
 ``free_space.py``          Admission of commands when the disk is full

@@ -127,25 +127,18 @@ class UnsupportedEntry(Exception):
     """
 
 
-def decode_steps(entries: Sequence[Entry], supported_version: int) -> list[Step]:
+def decode_steps(entries: Sequence[Entry]) -> list[Step]:
     """
     Decode entries into state machine steps.
 
-    :param supported_version: the highest command version that the state machine supports.
-    :raises UnsupportedEntry: an entry is malformed or requires a newer version of CallFS.
+    :raises UnsupportedEntry: an entry is malformed.
     """
     steps: list[Step] = []
     command = EntryKind.COMMAND
     try:
         for entry in entries:
             if entry.kind is command:
-                request = decode_request(entry.data)
-                if request.version > supported_version:
-                    raise UnsupportedEntry(
-                        f"entry {entry.index} of the raft log is a command of version {request.version}, but this "
-                        f"program supports only version {supported_version}: reinstall the newer version of CallFS"
-                    )
-                steps.append(Step(entry.index, entry.term, request))
+                steps.append(Step(entry.index, entry.term, decode_request(entry.data)))
             elif entry.kind is EntryKind.MEMBERSHIP:
                 steps.append(Step(entry.index, entry.term, membership=decode_membership(entry.data)))
             else:
@@ -273,7 +266,7 @@ class Applier:
 
     def _try_decode(self, entries: Sequence[Entry]) -> list[Step] | None:
         try:
-            return decode_steps(entries, self._state.command_version)
+            return decode_steps(entries)
         except UnsupportedEntry:
             return None
 
@@ -306,7 +299,7 @@ class Applier:
                 continue
             entries, self._queue = self._queue, []
             try:
-                steps = decode_steps(entries, self._state.command_version)
+                steps = decode_steps(entries)
             except UnsupportedEntry as error:
                 self._stopped = True
                 self._on_failed(str(error))

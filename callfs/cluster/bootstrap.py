@@ -139,7 +139,7 @@ _REFUSAL_EXPLANATIONS: Mapping[str, str] = {
     "secret": "it uses a different internal secret (auth.internal_proxy_secret)",
     "self": "it is the connecting node itself, or a copy of its disk",
     "twin": "a node with the same name is already connected from another address",
-    "version": "its version of CallFS is too old or too new",
+    "version": "it runs a version of CallFS with another format: install the same version on all nodes",
 }
 _CERTIFICATE_REJECTED_BY_PEER = (
     "it rejects the certificate of the connecting node (raft.tls_cert_file on that node); its log gives the reason"
@@ -155,7 +155,7 @@ def explain_refusal(error: HandshakeRefused) -> str | None:
 
 def _member(peer: PeerIdentity, address: str, endpoints: Mapping[str, str]) -> Member:
     endpoint = peer.api_endpoint or endpoints.get(peer.node_id, "")
-    return Member(peer.node_id, peer.disk_id, address, endpoint, True, peer.command_version)
+    return Member(peer.node_id, peer.disk_id, address, endpoint, True)
 
 
 CHECKS_PER_CAMPAIGN = 5

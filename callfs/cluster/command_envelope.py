@@ -1,5 +1,5 @@
 """
-The envelope of a command in the log: a client session for exactly-once execution, and a version.
+The envelope of a command in the log: a client session for exactly-once execution.
 
 A client is one run of a process (thesis 6.3). It registers with a dedicated request, and the log index of that
 request becomes its unique client ID. The client numbers its commands, and each command carries the lowest sequence
@@ -20,9 +20,6 @@ Every request from a known client, even a rejected one, discards the client's re
 last activity to the log time. The log time is the highest ``at`` so far, including this request's. A session
 expires when its last activity is more than :data:`SESSION_TIMEOUT_MICROSECONDS` before the log time. A clock jump
 can force clients to register again, but cannot make a command execute twice.
-
-The version is the cluster's version when the command was sent: the highest one that all members supported. It is
-stored in the entry, so the command has the same meaning on a node that applies it later with a newer release.
 """
 
 from typing import Annotated
@@ -31,9 +28,6 @@ import msgspec
 
 SESSION_TIMEOUT_MICROSECONDS = 3_600_000_000
 """The idle time after which a client's session expires. Its later requests are rejected."""
-
-UNVERSIONED = 0
-"""The version of a client registration request."""
 
 NONCE_BYTES = 16
 """
@@ -51,8 +45,6 @@ class Request(msgspec.Struct, frozen=True, array_like=True, gc=False):
     :param sequence: the per-client sequence number, starting at 1.
     :param lowest: the lowest sequence number that the client is still waiting for.
     :param at: a timestamp from the proposer's clock, in microseconds.
-    :param version: the ``command_version`` that a node needs to apply the command. It also selects the rules that
-        the command follows.
     :param command: the encoded command, which is opaque to this layer.
     """
 
@@ -60,7 +52,6 @@ class Request(msgspec.Struct, frozen=True, array_like=True, gc=False):
     sequence: Number
     lowest: Number
     at: Number
-    version: Number
     command: bytes
 
 

@@ -16,9 +16,6 @@ from callfs.raft.types import SnapshotMeta, Status
 MAX_ID_BYTES = 128
 """The maximum length of a node, cluster or disk ID."""
 
-MAX_VERSION = 2**31
-"""The maximum command version. Versions are stored in memberships, which every node must be able to decode."""
-
 
 class PeerIdentity(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """
@@ -28,7 +25,7 @@ class PeerIdentity(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     :param cluster_id: the ID of its cluster, or an empty string if it has none yet.
     :param disk_id: a random ID created with its log. A different value means that the log was lost, including the
         votes.
-    :param command_version: the highest command version that its state machine supports.
+    :param format: see :mod:`callfs.formats`. The handshake refuses a node of another format.
     :param raft_address: the ``host:port`` that its peers connect to.
     :param api_endpoint: the base URL of its API. It may be empty.
     """
@@ -36,7 +33,7 @@ class PeerIdentity(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
     node_id: str
     cluster_id: str
     disk_id: str
-    command_version: int
+    format: int
     raft_address: str
     api_endpoint: str
 
@@ -45,7 +42,7 @@ class PeerIdentity(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_
         ids = (self.node_id, self.disk_id)
         texts = (*ids, self.cluster_id, self.raft_address, self.api_endpoint)
         are_short = all(len(text) <= MAX_ID_BYTES * 4 for text in texts)
-        return all(ids) and are_short and 0 <= self.command_version <= MAX_VERSION
+        return all(ids) and are_short
 
 
 class Applied(msgspec.Struct, frozen=True, gc=False):
@@ -110,12 +107,10 @@ class IReplicator(Interface):
     :class:`callfs.errors.MetadataUnavailable` if it is certain that nothing has changed.
     """
 
-    def propose(command: bytes, version: int = 1, needs_space: bool = False) -> Deferred[Applied]:
+    def propose(command: bytes, needs_space: bool = False) -> Deferred[Applied]:
         """
         Replicate a command and apply it on all nodes.
 
-        :param version: the minimum cluster :meth:`version` that the command requires. The command is logged with
-            the cluster's version.
         :param needs_space: whether to reject the command if this node's disk is nearly full. Other commands are
             accepted for as long as possible, because they may free up space.
         :return: the result of applying the command exactly once. If the Deferred is canceled, the command may or
@@ -132,14 +127,6 @@ class IReplicator(Interface):
 
         :return: an applied index.
         :raises callfs.errors.MetadataUnavailable: no quorum confirmed the read in time.
-        """
-
-    def version() -> int:
-        """
-        Return the highest command version that all members have announced.
-
-        The value never decreases. After :meth:`read_barrier` fires, it is at least the value that any node returned
-        before the barrier was requested.
         """
 
     def status() -> ClusterStatus:
@@ -238,8 +225,6 @@ class IStateMachine(Interface):
     The state need not be durable until :meth:`checkpoint` reports it, because the log is durable. It must not
     contain node-specific data, and applying an entry must not use a clock or randomness.
     """
-
-    command_version: int = Attribute("The highest supported command version, at least 1.")
 
     def open() -> Deferred[SnapshotMeta]:
         """

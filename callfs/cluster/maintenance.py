@@ -161,15 +161,12 @@ class Maintenance:
         self._compact().addErrback(failed).addCallback(finished)
 
     def _announce_if_due(self, status: Status) -> None:
-        """Announce this node's addresses and version if they differ from those in the membership."""
+        """Announce this node's addresses if they differ from those in the membership."""
         own, member = self._identity(), status.membership.get(self._settings.node_id)
         if member is None or member.disk_id != own.disk_id or status.leader is None:
             return
-        if (member.raft_address, member.api_endpoint, member.version) == (
-            own.raft_address,
-            own.api_endpoint or member.api_endpoint,
-            own.command_version,
-        ):
+        endpoint = own.api_endpoint or member.api_endpoint
+        if (member.raft_address, member.api_endpoint) == (own.raft_address, endpoint):
             return
         self._announcing = True
 
@@ -178,8 +175,7 @@ class Maintenance:
             if isinstance(result, Failure):
                 self._announcement_refused(result)
 
-        endpoint = own.api_endpoint or member.api_endpoint
-        self._announce(Announce(own.raft_address, endpoint, own.command_version)).addBoth(finished)
+        self._announce(Announce(own.raft_address, endpoint)).addBoth(finished)
 
     def _announcement_refused(self, failure: Failure) -> None:
         error = failure.value

@@ -107,7 +107,6 @@ class ClusterMember:
             wall_clock=wall_clock,
             token_bytes=token_bytes,
             timeout_seconds=settings.apply_timeout_seconds,
-            version=lambda: core.committed_version,
             observer=observer,
             wake=self.wake,
         )
@@ -322,14 +321,6 @@ class ClusterMember:
         self.wake()
 
     def _snapshot_failed(self, node_id: str) -> None:
-        member = self.core.membership.get(node_id)
-        if member is not None and member.version < self._state.command_version:
-            self._log.error(
-                "node {node} needs a snapshot, but runs an older version of CallFS that can't use this node's "
-                "snapshot: upgrade it",
-                event="raft_member_too_old",
-                node=node_id,
-            )
         self.core.snapshot_failed(node_id)
         self.wake()
 

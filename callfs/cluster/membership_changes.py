@@ -39,10 +39,6 @@ _MESSAGES: Mapping[Refusal, str] = frozendict(
             "another voter is currently unreachable, so removing this node would leave no majority: bring the "
             "other voter back, or remove it first"
         ),
-        Refusal.TOO_OLD: (
-            "the node runs an older version of CallFS than all members, and couldn't read their log entries: "
-            "upgrade it first"
-        ),
         Refusal.NOT_A_VOTER: "the node is still catching up, so it can't become the leader",
         Refusal.UNREACHABLE: "the node hasn't responded to the leader recently, or is running on a different disk",
     }
@@ -104,10 +100,8 @@ class MembershipChanges:
         peer = await self._probe(request.node_id, request.raft_address)
         if isinstance(peer, NotChanged):
             return peer
-        if peer.command_version < self._core.membership.version:
-            return NotChanged("version", _MESSAGES[Refusal.TOO_OLD])
         endpoint = request.api_endpoint or peer.api_endpoint
-        member = Member(peer.node_id, peer.disk_id, request.raft_address, endpoint, False, peer.command_version)
+        member = Member(peer.node_id, peer.disk_id, request.raft_address, endpoint, False)
         return await self._change(AddLearner(member))
 
     async def _probe(self, node_id: str, address: str) -> PeerIdentity | NotChanged:
@@ -136,7 +130,7 @@ class MembershipChanges:
         return reply
 
     async def announce(self, request: Announce, peer: PeerIdentity) -> Changed | NotChanged:
-        """Update a member's addresses or version, after verifying that it is reachable at a new Raft address."""
+        """Update a member's addresses, after verifying that it is reachable at a new Raft address."""
         self._require_leader()
         member = self._core.membership.get(peer.node_id)
         if member is not None and member.raft_address != request.raft_address and peer.node_id != self._node_id:
@@ -144,7 +138,7 @@ class MembershipChanges:
             if isinstance(found, NotChanged):
                 return found
         return await self._change(
-            UpdateMember(peer.node_id, peer.disk_id, request.raft_address, request.api_endpoint, request.version)
+            UpdateMember(peer.node_id, peer.disk_id, request.raft_address, request.api_endpoint)
         )
 
     async def transfer(self, request: Transfer) -> Changed | NotChanged:

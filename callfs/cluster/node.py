@@ -29,9 +29,10 @@ from callfs.cluster.rpc_messages import Changed, Join, Remove, RpcRequest, Trans
 from callfs.cluster.settings import ClusterSettings
 from callfs.cluster.transport.connection import RequestDeclined
 from callfs.errors import InsufficientStorage, MetadataUnavailable, PayloadTooLarge
+from callfs.formats import FORMAT
 from callfs.ids import TokenBytes, new_store_id
 from callfs.raft.core import Core
-from callfs.raft.membership import OLDEST_VERSION, Membership
+from callfs.raft.membership import Membership
 from callfs.raft.types import PersistedState, RandomSource, SnapshotMeta, bootstrap_write, reconcile_with_state
 from callfs.runtime.deferreds import returns_deferred, shielded
 from callfs.runtime.disk_space import SpaceReserve
@@ -262,14 +263,14 @@ class RaftNode:
             node_id=self._settings.node_id,
             cluster_id=self._cluster_id,
             disk_id=self._stored.identity.disk_id,
-            command_version=self._state.command_version,
+            format=FORMAT,
             raft_address=self._settings.raft_address,
             api_endpoint=self._settings.api_endpoint,
         )
 
     # IReplicator, called by the metadata store
 
-    def propose(self, command: bytes, version: int = 1, needs_space: bool = False) -> Deferred[Applied]:
+    def propose(self, command: bytes, needs_space: bool = False) -> Deferred[Applied]:
         """Replicate a command, and return its result."""
         member = self._active_member()
         if isinstance(member, Exception):
@@ -278,7 +279,7 @@ class RaftNode:
             return fail(InsufficientStorage(_DISK_FULL))
         if len(command) > MAX_COMMAND_BYTES:
             return fail(PayloadTooLarge("the change is too large for the metadata cluster; nothing was changed"))
-        return member.proposals.propose(command, version)
+        return member.proposals.propose(command)
 
     def read_barrier(self) -> Deferred[int]:
         """Wait until this node's state contains everything that was acknowledged before the call."""
@@ -291,10 +292,6 @@ class RaftNode:
         if member is not None and member.is_recent():
             return succeed(member.core.applied_index)
         return self.read_barrier()
-
-    def version(self) -> int:
-        """Return the highest command version that all members support."""
-        return OLDEST_VERSION if self._member is None else self._member.core.committed_version
 
     def status(self) -> ClusterStatus:
         """

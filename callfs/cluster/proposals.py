@@ -19,7 +19,7 @@ from typing import Protocol
 import msgspec
 from twisted.internet.defer import Deferred
 
-from callfs.cluster.command_envelope import NONCE_BYTES, UNVERSIONED, Request, encode_request
+from callfs.cluster.command_envelope import NONCE_BYTES, Request, encode_request
 from callfs.cluster.interfaces import Applied, Outcome, SessionExpired, Step
 from callfs.cluster.rpc_messages import LogPosition, Refused
 from callfs.errors import InsufficientStorage, MetadataUnavailable, OutcomeUnknown, PayloadTooLarge
@@ -33,13 +33,12 @@ MAX_FORWARDED_BYTES = 1024 * 1024
 The maximum total size of the requests forwarded to the leader in one RPC. A single larger request is still sent.
 """
 
-_PERMANENT_REFUSALS = frozenset(("TOO_NEW", "MALFORMED", "TOO_LARGE"))
+_PERMANENT_REFUSALS = frozenset(("MALFORMED", "TOO_LARGE"))
 """The refusals that a retry cannot resolve."""
 
 _TOO_MANY_PENDING = "too many changes are pending; nothing was changed"
 _DISK_FULL = "the disk of the metadata cluster is full; nothing was changed"
 _NO_LEADER = "the metadata cluster has no leader, or it is too busy; nothing was changed"
-_TOO_NEW = "not all nodes of the cluster support this kind of change yet: finish the upgrade; nothing was changed"
 _TOO_LARGE = "the change is too large for the metadata cluster; nothing was changed"
 _UNKNOWN = "the metadata cluster didn't confirm this change in time: check whether it was applied before retrying"
 
@@ -58,7 +57,6 @@ class Proposal(msgspec.Struct, eq=False, gc=False):
     """
     A command whose caller is waiting for the result.
 
-    :ivar version: the version that the command requires. Once it is sent, the version it was sent with.
     :ivar sequence: its sequence number in the client session. It is renumbered in a new session.
     :ivar position: its position in the log, if known.
     :ivar sent: whether an attempt is in flight.
@@ -67,7 +65,6 @@ class Proposal(msgspec.Struct, eq=False, gc=False):
     """
 
     command: bytes
-    version: int
     started_at: float
     sequence: int = 0
     position: LogPosition | None = None
@@ -91,7 +88,6 @@ class Proposals:
     :param wall_clock: returns the time in microseconds.
     :param token_bytes: generates the nonces by which the node recognizes its own client registrations.
     :param timeout_seconds: how long a caller waits for a result.
-    :param version: returns the highest version that all members support, which never decreases.
     :param wake: called when :meth:`take` has proposals to return.
     """
 
@@ -102,7 +98,6 @@ class Proposals:
         wall_clock: Callable[[], int],
         token_bytes: TokenBytes,
         timeout_seconds: float,
-        version: Callable[[], int],
         observer: ProposalObserver,
         wake: Callable[[], None],
     ) -> None:
@@ -110,7 +105,6 @@ class Proposals:
         self._wall_clock = wall_clock
         self._token_bytes = token_bytes
         self._timeout_seconds = timeout_seconds
-        self._version = version
         self._observer = observer
         self._wake = wake
         self._client = 0
@@ -125,10 +119,10 @@ class Proposals:
         self._applied = LogPosition(0, 0)
         self._closed: str | None = None
 
-    def propose(self, command: bytes, version: int) -> Deferred[Applied]:
+    def propose(self, command: bytes) -> Deferred[Applied]:
         """Queue a command; see :meth:`callfs.cluster.interfaces.IReplicator.propose`."""
         sequence = self._next_sequence
-        proposal = Proposal(command, version, self._monotonic(), sequence)
+        proposal = Proposal(command, self._monotonic(), sequence)
         if self._closed is not None or len(self._pending) >= MAX_PENDING:
             proposal.deferred.errback(MetadataUnavailable(self._closed or _TOO_MANY_PENDING))
             return proposal.deferred
@@ -155,15 +149,10 @@ class Proposals:
         if not self._client:
             return self._register()
         due, self._due = self._due, {}
-        version = self._version()
         for proposal in due:
             proposal.sent = True
-            proposal.version = max(proposal.version, version)
         client, lowest, at = self._client, next(iter(self._pending)), self._wall_clock()
-        return [
-            (each, encode_request(Request(client, each.sequence, lowest, at, each.version, each.command)))
-            for each in due
-        ]
+        return [(each, encode_request(Request(client, each.sequence, lowest, at, each.command))) for each in due]
 
     def record_outcomes(self, proposals: Sequence[Proposal], outcomes: Sequence[LogPosition | Refused]) -> None:
         """Record the outcome of proposing each of these proposals. Both sequences are in the same order."""
@@ -191,9 +180,7 @@ class Proposals:
         """Record that this attempt definitely did not append the proposal."""
         proposal.sent = False
         proposal.refusal = reason
-        # The rejection is transient if the leader's view is stale: it will soon catch up or be replaced.
-        transient = reason == "TOO_NEW" and proposal.version <= self._version()
-        if reason in _PERMANENT_REFUSALS and not transient and proposal is not self._registering:
+        if reason in _PERMANENT_REFUSALS and proposal is not self._registering:
             self._abort(proposal)
         else:
             self._schedule_retry(proposal)
@@ -308,17 +295,13 @@ class Proposals:
         """Return the request that registers this process as a client. It is sent first, with no other requests."""
         registering = self._registering
         if registering is None:
-            registering = self._registering = Proposal(
-                self._token_bytes(NONCE_BYTES), UNVERSIONED, self._monotonic()
-            )
+            registering = self._registering = Proposal(self._token_bytes(NONCE_BYTES), self._monotonic())
         elif registering in self._due:
             del self._due[registering]
         else:
             return []
         registering.sent = True
-        return [
-            (registering, encode_request(Request(0, 0, 0, self._wall_clock(), UNVERSIONED, registering.command)))
-        ]
+        return [(registering, encode_request(Request(0, 0, 0, self._wall_clock(), registering.command)))]
 
     def _maybe_registered(self, index: int, request: Request) -> Proposal | None:
         registering = self._registering
@@ -374,8 +357,6 @@ class Proposals:
             self._fail(proposal, OutcomeUnknown(_UNKNOWN), "unknown")
         elif proposal.refusal == "UNWRITABLE":
             self._fail(proposal, InsufficientStorage(_DISK_FULL), "unavailable")
-        elif proposal.refusal == "TOO_NEW":
-            self._fail(proposal, MetadataUnavailable(_TOO_NEW, 60), "unavailable")
         elif proposal.refusal == "TOO_LARGE":
             self._fail(proposal, PayloadTooLarge(_TOO_LARGE), "unavailable")
         else:

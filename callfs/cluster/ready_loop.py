@@ -219,8 +219,7 @@ class ReadyLoop:
         self._applier.apply_now()
         if leader == self._node_id:
             proposals = [proposal for proposal, _ in batch]
-            requests, versions = [data for _, data in batch], [proposal.version for proposal in proposals]
-            self._proposals.record_outcomes(proposals, propose_requests(self._core, requests, versions))
+            self._proposals.record_outcomes(proposals, propose_requests(self._core, [data for _, data in batch]))
             return
         for part in _split_batch(batch):
             self._forward(leader, part)

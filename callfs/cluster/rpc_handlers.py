@@ -1,12 +1,13 @@
 """RPCs between nodes: the request handlers, and the client that sends requests to the leader."""
 
 from collections.abc import Callable, Sequence
+from itertools import compress
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import LoopingCall, deferLater
 
-from callfs.cluster.command_envelope import UNVERSIONED, MalformedRequest, decode_request
+from callfs.cluster.command_envelope import MalformedRequest, decode_request
 from callfs.cluster.interfaces import ChangeRefused, ITransport, PeerIdentity
 from callfs.cluster.membership_changes import MembershipChanges
 from callfs.cluster.rpc_messages import (
@@ -46,50 +47,23 @@ _UNKNOWN = (
 )
 
 
-def propose_requests(
-    core: Core, requests: Sequence[bytes], versions: Sequence[int | None] | None = None
-) -> list[LogPosition | Refused]:
-    """
-    Propose requests in order, and return the outcome of each.
-
-    Only commands of the cluster's version, the highest that all members support, are appended. A newer command
-    would stop a member that cannot apply it. An older command follows obsolete rules, and comes from a node that
-    has not seen the version change yet. That node resends the command once it has. Client registrations have no
-    version.
-
-    :param versions: the requests' versions if they originate on this node, which avoids decoding them.
-    """
-    cluster_version = core.membership.version
-    if versions is None:
-        versions = [_version(data) for data in requests]
-    matching = [
-        data for data, version in zip(requests, versions, strict=True) if version in (cluster_version, UNVERSIONED)
-    ]
-    appended = _append_all(core, matching)
-    if len(matching) == len(requests):
-        return appended
-    outcomes = iter(appended)
-    return [
-        next(outcomes) if version in (cluster_version, UNVERSIONED) else _mismatch(version, cluster_version)
-        for version in versions
-    ]
+def propose_forwarded(core: Core, requests: Sequence[bytes]) -> list[LogPosition | Refused]:
+    """Propose the well-formed requests of a peer in order. A malformed request in the log would stop every node."""
+    are_valid = [_is_well_formed(data) for data in requests]
+    outcomes = iter(propose_requests(core, list(compress(requests, are_valid))))
+    return [next(outcomes) if is_valid else Refused("MALFORMED") for is_valid in are_valid]
 
 
-def _mismatch(version: int | None, cluster_version: int) -> Refused:
-    if version is None:
-        # A malformed request in the log would stop every node.
-        return Refused("MALFORMED")
-    return Refused("TOO_NEW" if version > cluster_version else "TOO_OLD")
-
-
-def _version(data: bytes) -> int | None:
+def _is_well_formed(data: bytes) -> bool:
     try:
-        return decode_request(data).version
+        decode_request(data)
     except MalformedRequest:
-        return None
+        return False
+    return True
 
 
-def _append_all(core: Core, requests: Sequence[bytes]) -> list[LogPosition | Refused]:
+def propose_requests(core: Core, requests: Sequence[bytes]) -> list[LogPosition | Refused]:
+    """Propose requests in order, and return the outcome of each."""
     outcomes: list[LogPosition | Refused] = []
     while len(outcomes) < len(requests):
         result = core.propose_all(requests[len(outcomes) :])
@@ -144,7 +118,7 @@ class RpcHandlers:
         """Return the response to a request."""
         match request:
             case Forward():
-                return Places(tuple(propose_requests(self._core, request.requests)))
+                return Places(tuple(propose_forwarded(self._core, request.requests)))
             case Join():
                 return await self._tasks.run(self._changes.join(request))
             case Remove():

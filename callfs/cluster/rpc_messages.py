@@ -35,11 +35,10 @@ class Remove(_Value, frozen=True, array_like=True, tag=3):
 
 
 class Announce(_Value, frozen=True, array_like=True, tag=4):
-    """The sender's current addresses and version. The response is :class:`Changed` or :class:`NotChanged`."""
+    """The sender's current addresses. The response is :class:`Changed` or :class:`NotChanged`."""
 
     raft_address: str
     api_endpoint: str
-    version: Count
 
 
 class Transfer(_Value, frozen=True, array_like=True, tag=5):
@@ -98,8 +97,7 @@ class Refused(_Value, frozen=True, array_like=True, tag=2, gc=False):
     """
     The reason a request was not appended to the log.
 
-    It is the name of a ``callfs.raft.errors.Refusal``, or ``MALFORMED``. It is ``TOO_NEW`` or ``TOO_OLD`` if the
-    request's version differs from the cluster's.
+    It is the name of a ``callfs.raft.errors.Refusal``, or ``MALFORMED``.
     """
 
     reason: str

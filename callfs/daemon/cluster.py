@@ -18,7 +18,6 @@ from callfs.cluster.transport.tls import PeerTLS
 from callfs.cluster.transport.transport import PeerTransport
 from callfs.config.schema import Config, RaftConfig
 from callfs.daemon.process import dual_stack
-from callfs.daemon.settings import local_node
 from callfs.daemon.tls.certificate_watch import RAFT, CertificateWatch
 from callfs.encryption.keys import Keyring
 from callfs.errors import CannotTakePart
@@ -59,9 +58,9 @@ class Membership:
     tls: PeerTLS | None
     certificate_watch: CertificateWatch | None
 
-    def store(self, config: Config) -> ReplicatedStore:
+    def store(self) -> ReplicatedStore:
         """Create the metadata store on top of this member."""
-        return ReplicatedStore(self.raft, self.state, local_node(config))
+        return ReplicatedStore(self.raft, self.state)
 
     def recent_view(self, store: IMetadataStore) -> IMetadataStore:
         """Return the view of this member's store for the jobs that poll."""

@@ -7,7 +7,6 @@ from callfs.config.schema import Config
 from callfs.config.secret import Secret
 from callfs.fs.users import Users
 from callfs.jobs.redundancy.scrubber import ScrubSettings
-from callfs.metadata.rolling_upgrade import LocalNode
 from callfs.model import ROOT_USER, Principal
 from callfs.storage.settings import EngineSettings, ErasureSettings
 
@@ -96,9 +95,3 @@ def master_secrets(config: Config) -> list[bytes]:
 def encode_secrets(secrets_: tuple[Secret, ...]) -> list[bytes]:
     """Encode secrets as bytes."""
     return [secret.reveal().encode() for secret in secrets_]
-
-
-def local_node(config: Config) -> LocalNode:
-    """Return the settings that the Raft store needs during a rolling upgrade."""
-    settings = engine_settings(config)
-    return LocalNode(settings.instance_id, settings.replica_backend)

@@ -120,13 +120,6 @@ class Core:
         """The current membership: the latest one in the log, whether or not it is committed."""
         return self._state.membership
 
-    @property
-    def committed_version(self) -> int:
-        """
-        The highest version that all members support according to the committed membership. It never decreases.
-        """
-        return self._state.committed_membership.version
-
     def ticks_until_due(self) -> int:
         """
         Return the number of the next tick that may produce output, unless another input comes first.
@@ -167,7 +160,7 @@ class Core:
 
         :returns: the position of the membership entry, any refusal of :meth:`propose_all`, or ``NOT_YET``,
             ``CHANGE_PENDING``, ``UNCHANGED``, ``UNKNOWN_MEMBER``, ``OTHER_DISK``, ``ADDRESS_TAKEN``,
-            ``LAST_VOTER``, ``TOO_OLD`` or ``WITHOUT_MAJORITY``.
+            ``LAST_VOTER`` or ``WITHOUT_MAJORITY``.
         """
         return self._write_refusal() or self._roles.changes.propose(change)
 

@@ -30,8 +30,6 @@ class Refusal(enum.Enum):
     """Another member already uses that Raft address."""
     LAST_VOTER = "last_voter"
     """The node is the only voter."""
-    TOO_OLD = "too_old"
-    """The node does not support the cluster's version, and the log may already contain entries of that version."""
     WITHOUT_MAJORITY = "without_majority"
     """Too few of the remaining voters were recently active to commit anything, including this change."""
     NOT_A_VOTER = "not_a_voter"

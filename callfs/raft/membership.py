@@ -5,10 +5,7 @@ from collections.abc import Iterable
 import msgspec
 
 from callfs.raft.errors import Refusal
-from callfs.raft.messages import Count, Entry, EntryKind
-
-OLDEST_VERSION = 1
-"""The version of commands and messages that every node supports."""
+from callfs.raft.messages import Entry, EntryKind
 
 
 class Member(msgspec.Struct, frozen=True, array_like=True):
@@ -20,7 +17,6 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     :param raft_address: the ``host:port`` that peers connect to.
     :param api_endpoint: the URL of the node's API, or an empty string if unknown.
     :param voter: ``False`` for a learner, which receives the log but does not count toward a quorum.
-    :param version: the highest version of commands and messages that the node has announced.
     """
 
     node_id: str
@@ -28,7 +24,6 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     raft_address: str
     api_endpoint: str
     voter: bool
-    version: Count = OLDEST_VERSION
 
 
 class Membership(msgspec.Struct, frozen=True, array_like=True):
@@ -47,15 +42,6 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
         """The IDs of the voters."""
         return tuple(member.node_id for member in self.members if member.voter)
 
-    @property
-    def version(self) -> int:
-        """
-        The highest version that all members support.
-
-        It never decreases, because :func:`apply_change` rejects members with a lower version.
-        """
-        return min((member.version for member in self.members), default=OLDEST_VERSION)
-
     def get(self, node_id: str) -> Member | None:
         """Return the member with the given ID, or ``None``."""
         return next((member for member in self.members if member.node_id == node_id), None)
@@ -69,7 +55,7 @@ class AddLearner(msgspec.Struct, frozen=True, tag="add_learner"):
     """
     A change that adds a node as a learner. The leader promotes the learner once it has nearly caught up.
 
-    If the node ID and disk ID match an existing member, only the addresses and the version are updated.
+    If the node ID and disk ID match an existing member, only the addresses are updated.
 
     :param member: the node to add. Its ``voter`` field is ignored.
     """
@@ -85,7 +71,7 @@ class RemoveMember(msgspec.Struct, frozen=True, tag="remove_member"):
 
 class UpdateMember(msgspec.Struct, frozen=True, tag="update_member"):
     """
-    A change to a member's addresses or version. Fields that are ``None`` are left unchanged.
+    A change to a member's addresses. Fields that are ``None`` are left unchanged.
 
     The Raft address may be one that is still recorded for another member. Otherwise two members that swapped
     addresses could not announce the swap.
@@ -97,7 +83,6 @@ class UpdateMember(msgspec.Struct, frozen=True, tag="update_member"):
     disk_id: str
     raft_address: str | None = None
     api_endpoint: str | None = None
-    version: int | None = None
 
 
 class Promote(msgspec.Struct, frozen=True, tag="promote"):
@@ -196,8 +181,8 @@ def apply_change(membership: Membership, change: MembershipChange) -> Membership
     """
     Return the membership that results from a single-server change.
 
-    :returns: the new membership, or ``UNCHANGED``, ``UNKNOWN_MEMBER``, ``OTHER_DISK``, ``ADDRESS_TAKEN``,
-        ``LAST_VOTER`` or ``TOO_OLD``.
+    :returns: the new membership, or ``UNCHANGED``, ``UNKNOWN_MEMBER``, ``OTHER_DISK``, ``ADDRESS_TAKEN`` or
+        ``LAST_VOTER``.
     """
     match change:
         case AddLearner(member):
@@ -231,9 +216,7 @@ def _updated(membership: Membership, change: UpdateMember) -> Member | Refusal:
     if existing.disk_id != change.disk_id:
         return Refusal.OTHER_DISK
     updates = {
-        name: value
-        for name in ("raft_address", "api_endpoint", "version")
-        if (value := getattr(change, name)) is not None
+        name: value for name in ("raft_address", "api_endpoint") if (value := getattr(change, name)) is not None
     }
     return msgspec.structs.replace(existing, **updates)
 
@@ -259,8 +242,6 @@ def _removed(membership: Membership, node_id: str) -> Membership | Refusal:
 
 def _with_member(membership: Membership, member: Member) -> Membership | Refusal:
     """Return the membership with a member added or replaced."""
-    if member.version < membership.version:
-        return Refusal.TOO_OLD
     members = tuple(sorted([*_others(membership, member.node_id), member], key=lambda other: other.node_id))
     return Refusal.UNCHANGED if members == membership.members else Membership(membership.cluster_id, members)
 

@@ -96,7 +96,6 @@ class Place:
         self.tls: PeerTLS | None = None
         self.options: dict[str, Any] = {}
         self.failures: list[str] = []
-        self.command_version = 1
         self.state_type = MemoryState
         self.reached: Callable[[str], None] = lambda _: None
         self.instant = instant
@@ -164,7 +163,7 @@ class Place:
 
     def make_state(self) -> Any:
         """What its commands are applied to."""
-        return self.state_type(self.folder / "state", self.command_version)
+        return self.state_type(self.folder / "state")
 
     def start(self) -> Deferred[None]:
         """Make and start a node."""

@@ -74,12 +74,10 @@ class MemoryState:
     Appends each command, as text, to a list; the result is how long the list is then, in digits.
 
     :param file: what is kept between starts: the state of the last checkpoint or installation.
-    :param command_version: what it claims to know.
     """
 
-    def __init__(self, file: Path, command_version: int = 1) -> None:
+    def __init__(self, file: Path) -> None:
         self.file = file
-        self.command_version = command_version
         self.failure: Exception | None = None
         self.checkpoints = 0
         self.installed = 0

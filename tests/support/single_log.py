@@ -16,19 +16,11 @@ from callfs.cluster.interfaces import (
     SessionExpired,
     Step,
 )
-from callfs.errors import MetadataUnavailable
-from callfs.metadata.features import COMMAND_VERSION
 from callfs.raft.membership import Member
 from callfs.raft.types import Role, Status
 from callfs.runtime.deferreds import returns_deferred
 
-
-def members_of(version: int) -> Membership:
-    """A membership of one node, which knows that version of commands."""
-    return Membership("cluster-1", (Member("node-1", "disk-1", "127.0.0.1:7000", "", True, version),))
-
-
-MEMBERS = members_of(COMMAND_VERSION)
+MEMBERS = Membership("cluster-1", (Member("node-1", "disk-1", "127.0.0.1:7000", "", True),))
 _INSTANT = 1_700_000_000_000_000
 
 
@@ -38,15 +30,13 @@ class SingleLog:
     Everything that is proposed is applied, in the order of its coming.
 
     :param state: opened by :meth:`start` and closed by :meth:`stop`.
-    :param version: of all commands.
     :ivar leads: whether it says that it leads.
     :ivar refusal: what proposals fail with, without being applied.
     :ivar silence: what proposals fail with although they are applied.
     """
 
-    def __init__(self, state: IStateMachine, version: int = COMMAND_VERSION) -> None:
+    def __init__(self, state: IStateMachine) -> None:
         self._state = state
-        self._members = members_of(version)
         self._turn = DeferredLock()
         self._sequences = count(1)
         self._instants = count(_INSTANT)
@@ -64,12 +54,8 @@ class SingleLog:
         meta = await self._state.open()
         self._index = self._last = meta.index
         if meta.index == 0:
-            await self._append(membership=self._members)
-        self._client, _ = await self._append(Request(0, 0, 0, next(self._instants), 1, b""))
-
-    def upgrade(self) -> None:
-        """All members know the newest commands from now on."""
-        self._members = MEMBERS
+            await self._append(membership=MEMBERS)
+        self._client, _ = await self._append(Request(0, 0, 0, next(self._instants), b""))
 
     def hold(self) -> None:
         """Apply nothing until :meth:`let_go`."""
@@ -127,15 +113,13 @@ class SingleLog:
             await waiting
 
     @returns_deferred
-    async def propose(self, command: bytes, version: int = 1, needs_space: bool = False) -> Applied:
+    async def propose(self, command: bytes, needs_space: bool = False) -> Applied:
         """See :class:`IReplicator`."""
         if self.refusal is not None:
             raise self.refusal
-        if version > self.version():
-            raise MetadataUnavailable("not all nodes know this")
         sequence = next(self._sequences)
         index, outcome = await self._append(
-            Request(self._client, sequence, sequence, next(self._instants), self.version(), command)
+            Request(self._client, sequence, sequence, next(self._instants), command)
         )
         assert not isinstance(outcome, SessionExpired)
         if self.silence is not None:
@@ -147,10 +131,6 @@ class SingleLog:
         """See :class:`IReplicator`."""
         await self._turn.run(lambda: None)
         return self._index
-
-    def version(self) -> int:
-        """See :class:`IReplicator`."""
-        return self._members.version
 
     def status(self) -> ClusterStatus:
         """See :class:`IReplicator`."""
@@ -169,7 +149,7 @@ class SingleLog:
             log_bytes=0,
             leader_silent_ticks=0,
             transferring_to=None,
-            membership=self._members,
+            membership=MEMBERS,
             peers=(),
             refused_conflicts=0,
         )

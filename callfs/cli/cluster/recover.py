@@ -14,7 +14,6 @@ from callfs.cluster.interfaces import SnapshotMeta, StateUnusable
 from callfs.cluster.log.file import FILE_NAME, LogFile, LogUnusable
 from callfs.cluster.log.lost_majority import NothingToRecover, Recovery, Survivor
 from callfs.config.schema import Config
-from callfs.metadata.features import COMMAND_VERSION
 from callfs.metadata.raft.state_files import STATE_DIRECTORY, StateDirectory, current_state, read_meta
 from callfs.raft.membership import NO_MEMBERSHIP
 from callfs.runtime.file_owner import preserve_ownership
@@ -70,9 +69,7 @@ def _recover(config: Config, confirmed: bool) -> bool:
         if not confirmed:
             click.echo("Nothing was changed. To perform the recovery, pass --yes-data-may-be-lost.", err=True)
             return False
-        membership = recovery.execute(
-            raft_address=config.raft_advertise_addr, api_endpoint=config.advertise_url, version=COMMAND_VERSION
-        )
+        membership = recovery.execute(raft_address=config.raft_advertise_addr, api_endpoint=config.advertise_url)
     click.echo(
         f"Node {survivor.node_id} is the only voter of the new cluster {membership.cluster_id}. Start its daemon. "
         "Then, on each other node, empty raft.data_dir, start the daemon with raft.bootstrap off, and run "

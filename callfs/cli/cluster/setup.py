@@ -48,7 +48,6 @@ from callfs.cluster.log.file import LogFile
 from callfs.config.addresses import HostPort, base_url, is_host, parse_host_port
 from callfs.config.schema import Config
 from callfs.ids import new_store_id
-from callfs.metadata.features import COMMAND_VERSION
 from callfs.raft.membership import Member, Membership
 from callfs.raft.types import bootstrap_write
 from callfs.runtime.certificates import CertificateAuthority, general_name
@@ -177,7 +176,7 @@ def _write_first_log_entry(config: Config) -> None:
     node_id, cluster_id = config.raft_node_id, new_store_id(secrets.token_bytes)
     with closing(LogFile(config.raft.data_dir, node_id)) as log:
         disk_id = log.open(secrets.token_bytes).identity.disk_id
-        member = Member(node_id, disk_id, config.raft_advertise_addr, config.advertise_url, True, COMMAND_VERSION)
+        member = Member(node_id, disk_id, config.raft_advertise_addr, config.advertise_url, True)
         log.connection.execute("BEGIN IMMEDIATE")
         log.put_fact("cluster", cluster_id)
         log.apply_write(bootstrap_write(Membership(cluster_id, (member,))))

@@ -91,15 +91,12 @@ class Recovery:
         log.close()
         return self._survivor(stored, self._reconcile(stored.saved))
 
-    def execute(
-        self, *, raft_address: str, api_endpoint: str, version: int, failpoint: Failpoint = no_failpoint
-    ) -> Membership:
+    def execute(self, *, raft_address: str, api_endpoint: str, failpoint: Failpoint = no_failpoint) -> Membership:
         """
         Make this node the only voter of a new cluster, in one durable transaction.
 
         :param raft_address: the address that this node's peers will connect to.
         :param api_endpoint: the base URL of its API.
-        :param version: the highest command version that its state machine supports.
         :param failpoint: called with the name of the step, before and after the commit.
         :return: the new membership.
         :raises NothingToRecover: see :meth:`examine`.
@@ -110,7 +107,7 @@ class Recovery:
         stored = log.open(self._token_bytes)
         try:
             disk_id, cluster_id = (new_store_id(self._token_bytes) for _ in range(2))
-            member = Member(self._node_id, disk_id, raft_address, api_endpoint, True, version)
+            member = Member(self._node_id, disk_id, raft_address, api_endpoint, True)
             membership = Membership(cluster_id, (member,))
             write = _recovery_write(survivor, self._reconcile(stored.saved), membership)
             connection = log.connection

@@ -4,8 +4,8 @@ The handshake in which two peers exchange identities and prove that they know th
 =======================  ==================  ===================================================================
 Sender                   Message             Contents
 =======================  ==================  ===================================================================
-dialer                   :class:`Hello`      supported versions, its identity, the target node, a nonce
-acceptor                 :class:`Challenge`  the chosen version, its identity, a nonce
+dialer                   :class:`Hello`      its format, its identity, the target node, a nonce
+acceptor                 :class:`Challenge`  its identity, a nonce
 dialer                   :class:`Proof`      HMAC(secret, "dialer", Hello, Challenge)
 acceptor                 :class:`Proof`      HMAC(secret, "acceptor", Hello, Challenge)
 acceptor, on failure     :class:`Refusal`    the reason
@@ -26,11 +26,8 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
+from callfs import formats
 from callfs.cluster.interfaces import PeerIdentity
-
-LOWEST_VERSION = 1
-HIGHEST_VERSION = 1
-"""The range of post-handshake protocol versions that this release supports."""
 
 HANDSHAKE_FRAME_BYTES = 8192
 """The maximum frame size until both sides are authenticated."""
@@ -50,11 +47,16 @@ class _Message(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
 
 
 class Hello(_Message, frozen=True, array_like=True, forbid_unknown_fields=True, tag=1):
-    """The dialer's first message. ``target`` is the node it expects, or an empty string for any node."""
+    """
+    The dialer's first message. Its layout is the same in all formats, so that a refusal can name the reason.
+
+    :param lowest_format: the start of the range of formats that the dialer speaks, which is only its own.
+    :param target: the node that it expects, or an empty string for any node.
+    """
 
     magic: str
-    lowest_version: int
-    highest_version: int
+    lowest_format: int
+    highest_format: int
     identity: PeerIdentity
     target: str
     nonce: bytes
@@ -63,7 +65,6 @@ class Hello(_Message, frozen=True, array_like=True, forbid_unknown_fields=True, 
 class Challenge(_Message, frozen=True, array_like=True, forbid_unknown_fields=True, tag=2):
     """The acceptor's first message."""
 
-    version: int
     identity: PeerIdentity
     nonce: bytes
 
@@ -161,7 +162,7 @@ class Dialer:
         self._identity = identity
         self._target = target
         self._secrets = tuple(secrets)
-        self._hello = _encode(Hello(_MAGIC, LOWEST_VERSION, HIGHEST_VERSION, identity, target, nonce))
+        self._hello = _encode(Hello(_MAGIC, identity.format, identity.format, identity, target, nonce))
         self._challenge: bytes | None = None
         self._claimed: PeerIdentity | None = None
 
@@ -187,8 +188,6 @@ class Dialer:
         raise HandshakeRefused("malformed")
 
     def _handle_challenge(self, challenge: Challenge, body: bytes) -> bytes:
-        if not LOWEST_VERSION <= challenge.version <= HIGHEST_VERSION:
-            raise HandshakeRefused("version")
         if len(challenge.nonce) != NONCE_BYTES or not challenge.identity.is_plausible():
             raise HandshakeRefused("malformed")
         self._challenge = body
@@ -250,11 +249,10 @@ class Acceptor:
     def _challenge(self, hello: Hello, body: bytes) -> bytes:
         if hello.magic != _MAGIC or len(hello.nonce) != NONCE_BYTES or not hello.identity.is_plausible():
             raise HandshakeRefused("malformed")
-        version = min(HIGHEST_VERSION, hello.highest_version)
-        if version < max(LOWEST_VERSION, hello.lowest_version):
+        if not formats.is_current(hello.highest_format):
             raise HandshakeRefused("version")
         self._hello = hello
-        challenge = _encode(Challenge(version, self._identity, self._nonce))
+        challenge = _encode(Challenge(self._identity, self._nonce))
         self._transcript = (body, challenge)
         return challenge
 

@@ -188,4 +188,4 @@ def _build_raw_store(
         keys=keyring,
         on_damaged_content=lambda blob_ids: jobs().scrubber.inline.report(blob_ids),
     )
-    return membership.store(config), membership
+    return membership.store(), membership

@@ -11,7 +11,6 @@ from typing import Any
 from twisted.python.threadpool import ThreadPool
 
 from callfs.config.schema import Config
-from callfs.daemon.settings import local_node
 from callfs.daemon.workers.channel import Channel
 from callfs.locks.interfaces import ILockService
 from callfs.locks.shared import WorkerLockHandler
@@ -85,7 +84,6 @@ def replicated_store(
             op_timeout_seconds=config.raft.apply_timeout,
             observer=metrics,
         ),
-        local_node(config),
     )
 
 

@@ -1,34 +1,4 @@
-"""
-Serializes commands and their results for the replicated log.
-
-Each entry has a version, and its command follows that version's rules wherever and whenever it is applied:
-
-- Version 1: ``mode`` does not restrict access, files have no additional headers, and content is stored whole on a
-  backend. A removed tree is deleted immediately, and a move must not make any path in the tree too long.
-- Version 2: ``mode`` is enforced. Headers, inline content, shards and shard repairs are supported. A removed tree
-  is detached and later purged by :class:`callfs.metadata.commands.TakeApart`.
-- Version 3: adds link terms, WebDAV locks, and moves that replace a tree.
-- Version 4: in-progress copies are recorded, and have their source's access restrictions from the start.
-- Version 5: nodes can be marked as draining.
-- Version 6: format 3, with the record table and the change feed. The first entry of this version activates its
-  rules for all later entries, whatever their version.
-- Version 7: format 4. Inline content can be repaired, or marked as lost, and content can be encrypted.
-  Links have a salt. Entries follow rules version 4.
-- Version 8: format 5. Directories have a sharing policy, and commands carry intents.
-  Entries follow rules version 5.
-- Version 9: format 6. Keys can sign tokens, and a principal can have the limits of one.
-  A removal or move can require that its entry is readable. Entries follow rules version 6.
-- Version 10: format 7. Directories can have a child quota. Entries follow rules version 7.
-
-Newer command types and fields are omitted unless they are used, because a node that does not know them would halt.
-
-New commands use the highest version that all members have announced. It is derived from the membership, which is
-itself in the log. It never decreases, because a node that supports only a lower version cannot join. An entry of
-version 5 can still follow one of version 6 if it was proposed earlier; activation keeps it from bypassing the feed.
-
-Format 3 also adds tags, user metadata, storage policies, the layout index, accounts, grants, quotas, the history
-and the S3 API. Locks and copy markers become records, and goals replace the replication queue.
-"""
+"""Serializes commands and their results for the replicated log."""
 
 import typing
 from collections.abc import Iterator, Mapping

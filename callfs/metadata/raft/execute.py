@@ -5,19 +5,16 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Protocol
 
-from callfs.cluster.command_envelope import UNVERSIONED
 from callfs.cluster.interfaces import Outcome, Step
 from callfs.errors import CallFSError, InternalError
 from callfs.metadata.commands import Command
-from callfs.metadata.features import COMMAND_VERSION, LATEST_RULES, Feature, rules_of
 from callfs.metadata.raft.codec import (
     UnknownCommand,
     decode_command,
     encode_error,
     encode_result,
 )
-from callfs.metadata.raft.sessions import Sessions
-from callfs.metadata.sqlite.activation import activate, is_activated
+from callfs.metadata.raft.sessions import NEW_CLIENT, Sessions
 from callfs.metadata.sqlite.errors import primary_code
 from callfs.metadata.sqlite.transaction import Transaction
 
@@ -76,10 +73,7 @@ class StatePart(Protocol):
 
 class Execution:
     """
-    The execution of steps in one transaction. Each command follows the rules of its own version.
-
-    The exception is format 3. An entry of an older version can follow one of version 6, and must not bypass the
-    feed or the lock records. The first entry of version 6 therefore activates format 3 for all later entries.
+    The execution of steps in one transaction.
 
     :param connection: a connection with an open transaction. The caller must roll back after any exception.
     :param parts: the other parts of the replicated state, keyed by the first byte of their commands.
@@ -99,16 +93,16 @@ class Execution:
         self._parts = parts
         self._on_failure = on_failure
         self._use_savepoints = use_savepoints
-        self._is_activated = is_activated(connection)
-        self._rules = LATEST_RULES
-        self._transaction = Transaction(connection, self._rules)
+        self._transaction = Transaction(connection)
         self._decoded: dict[bytes, Command[Any]] = {}
 
     def prefetch(self, steps: Sequence[Step]) -> None:
         """Load the data that the upcoming steps will need, in batches."""
         if self._use_savepoints or len(steps) == 1:
             return
-        requests = [step.request for step in steps if step.request is not None and step.request.version]
+        requests = [
+            step.request for step in steps if step.request is not None and step.request.client != NEW_CLIENT
+        ]
         for request in requests:
             data = request.command
             if data[:1] == METADATA:
@@ -116,7 +110,6 @@ class Execution:
                 with suppress(UnknownCommand):
                     self._decoded[data] = decode_command(data[1:])
         if self._decoded:
-            self._use_version(requests[0].version)
             self._transaction.prefetch(self._decoded.values())
 
     def execute_step(self, sessions: Sessions, step: Step) -> Outcome:
@@ -130,30 +123,7 @@ class Execution:
         request = step.request
         if request is None:
             return None
-        if request.version > COMMAND_VERSION:
-            raise Halted(
-                f"log entry {step.index} has version {request.version}, but this CallFS supports only up to "
-                f"{COMMAND_VERSION}; install the version that the other nodes run"
-            )
-        if request.version >= Feature.FORMAT_3 and not self._is_activated:
-            self._activate()
-        if request.version != UNVERSIONED:
-            self._use_version(request.version)
         return sessions.execute_once(step.index, request, self._execute_command)
-
-    def _activate(self) -> None:
-        """Activate format 3. This is outside the command's savepoint, so that a rejection does not undo it."""
-        self._transaction.flush()
-        activate(self._connection)
-        self._is_activated = True
-        self._rules, self._transaction = LATEST_RULES, Transaction(self._connection, LATEST_RULES)
-
-    def _use_version(self, version: int) -> None:
-        """Switch to the rules of a command version. Few transactions contain more than one version."""
-        rules = rules_of(max(version, Feature.FORMAT_3) if self._is_activated else version)
-        if rules != self._rules:
-            self._transaction.flush()
-            self._rules, self._transaction = rules, Transaction(self._connection, rules)
 
     def flush(self) -> None:
         """Execute the deferred writes. Call this before committing the transaction."""
@@ -186,7 +156,7 @@ class Execution:
         self._connection.execute("SAVEPOINT command")
         try:
             if data[:1] == METADATA:
-                transaction = Transaction(self._connection, self._rules)
+                transaction = Transaction(self._connection)
                 result = encode_result(transaction.apply(decode_command(data[1:])))
                 transaction.flush()
             else:

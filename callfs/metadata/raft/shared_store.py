@@ -21,25 +21,22 @@ from twisted.python.threadpool import ThreadPool
 
 from callfs.cluster.interfaces import Applied, IReplicator
 from callfs.errors import CallFSError, InternalError, MetadataUnavailable
-from callfs.metadata.features import COMMAND_VERSION
 from callfs.metadata.raft.codec import encode_error
 from callfs.metadata.raft.store import ReplicatedStore, store_id
-from callfs.metadata.rolling_upgrade import LocalNode
 from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.metadata.sqlite.errors import to_client_error
 from callfs.metadata.sqlite.readers import Lookups, Readers
 from callfs.metadata.sqlite.writer import report_fault
-from callfs.raft.membership import OLDEST_VERSION
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.file_status import exists
 from callfs.runtime.ipc import IpcCall, IpcHandlers
 from callfs.telemetry.metrics import Metrics
 lazy from callfs.metadata.raft.state_machine import MetadataState
 
-_PROPOSAL = struct.Struct("<I?")
-"""The prefix of a command: its required version, and whether it needs free disk space."""
-_RESULT = struct.Struct("<QI")
-"""The prefix of a result: its log index (0 if the proposal failed), and the cluster's command version."""
+_PROPOSAL = struct.Struct("<?")
+"""The prefix of a command: whether it needs free disk space."""
+_RESULT = struct.Struct("<Q")
+"""The prefix of a result: its log index, or 0 if the proposal failed."""
 
 _ALLOW_STALE = b"1"
 """The request body that asks for this node's current state without a read barrier."""
@@ -48,8 +45,6 @@ _REPLACEMENT_POLL_SECONDS = 30.0
 _BARRIER_BATCH_SECONDS = 0.05
 """How long a barrier request waits for the previous one to complete, so that it can cover more reads."""
 _BUSY_SECONDS = 10.0
-_VERSION_POLL_SECONDS = 1.0
-"""How often a worker polls for the end of a rolling upgrade. Under an older version, it drops file headers."""
 
 
 class _ReadBarrierReply(msgspec.Struct, frozen=True, array_like=True):
@@ -61,7 +56,6 @@ class _ReadBarrierReply(msgspec.Struct, frozen=True, array_like=True):
     """
 
     state: str
-    version: int
     error: str = ""
     retry_after_seconds: float = 1.0
 
@@ -89,19 +83,19 @@ class SharedMembership:
         }
 
     def _propose(self, data: bytes) -> Deferred[bytes]:
-        version, needs_space = _PROPOSAL.unpack_from(data)
-        proposed = self._replicator.propose(data[_PROPOSAL.size :], version, needs_space=needs_space)
+        (needs_space,) = _PROPOSAL.unpack_from(data)
+        proposed = self._replicator.propose(data[_PROPOSAL.size :], needs_space=needs_space)
         return proposed.addCallbacks(self._applied, self._proposal_failed)
 
     def _applied(self, applied: Applied) -> bytes:
-        return _RESULT.pack(applied.index, self._replicator.version()) + applied.result
+        return _RESULT.pack(applied.index) + applied.result
 
     def _proposal_failed(self, failure: Failure) -> bytes:
         error = failure.value
         if not isinstance(error, CallFSError):
             self._log.failure("a command from a worker process failed", failure)
             error = InternalError("the metadata cluster couldn't apply this change")
-        return _RESULT.pack(0, self._replicator.version()) + encode_error(error)
+        return _RESULT.pack(0) + encode_error(error)
 
     def _read_barrier(self, allow_stale: bytes) -> Deferred[bytes]:
         barrier = succeed(0) if allow_stale else self._replicator.read_barrier()
@@ -115,12 +109,12 @@ class SharedMembership:
         return self._encode_reply()
 
     def _encode_reply(self) -> bytes:
-        return _encode(_ReadBarrierReply(self._state.file_name, self._replicator.version()))
+        return _encode(_ReadBarrierReply(self._state.file_name))
 
     def _barrier_failed(self, failure: Failure) -> bytes:
         failure.trap(MetadataUnavailable)
         error = cast("MetadataUnavailable", failure.value)
-        return _encode(_ReadBarrierReply("", self._replicator.version(), error.message, error.retry_after_seconds))
+        return _encode(_ReadBarrierReply("", error.message, error.retry_after_seconds))
 
 
 class _StateReplaced(MetadataUnavailable):
@@ -160,43 +154,22 @@ class SharedState:
         self._pool = pool
         self._op_timeout_seconds = op_timeout_seconds
         self._observer = observer
-        self._version = OLDEST_VERSION
         self._waiting: list[Deferred[int]] = []
         self._next_barrier_request: IDelayedCall | None = None
         self._requests_in_flight = 0
-        self._next_version_poll: IDelayedCall | None = None
         self.file_name = ""
         self.readers: Readers | None = None
 
-    def version(self) -> int:
-        """See :meth:`callfs.cluster.interfaces.IReplicator.version`."""
-        return self._version
-
-    def poll_version(self) -> None:
-        """
-        Poll the cluster's command version until it is the latest, so that an idle worker also learns of upgrades.
-        """
-        self._next_version_poll = None
-        if self._version < COMMAND_VERSION:
-            self._send_request("bearings", _ALLOW_STALE).addCallbacks(self._update_version, lambda _: None)
-            self._next_version_poll = self.reactor.callLater(_VERSION_POLL_SECONDS, self.poll_version)
-
-    def _update_version(self, response: bytes) -> None:
-        self._version = max(_decode(response).version, self._version)
-
-    def propose(self, command: bytes, version: int = 1, needs_space: bool = False) -> Deferred[Applied]:
+    def propose(self, command: bytes, needs_space: bool = False) -> Deferred[Applied]:
         """
         See :meth:`callfs.cluster.interfaces.IReplicator.propose`.
 
         Unlike that method, this one returns a failure as the command's result, encoded as a rejection.
         """
-        return self._send_request("propose", _PROPOSAL.pack(version, needs_space) + command).addCallback(
-            self._applied
-        )
+        return self._send_request("propose", _PROPOSAL.pack(needs_space) + command).addCallback(self._applied)
 
     def _applied(self, response: bytes) -> Applied:
-        index, version = _RESULT.unpack_from(response)
-        self._version = max(version, self._version)
+        (index,) = _RESULT.unpack_from(response)
         return Applied(index, response[_RESULT.size :])
 
     def read_barrier(self) -> Deferred[int]:
@@ -236,7 +209,6 @@ class SharedState:
 
     def _switch_state(self, response: bytes, missing: str) -> Deferred[None] | None:
         reply = _decode(response)
-        self._version = max(reply.version, self._version)
         if not reply.state:
             raise MetadataUnavailable(reply.error, reply.retry_after_seconds)
         if reply.state != self.file_name or self.readers is None:
@@ -261,13 +233,6 @@ class SharedState:
         readers, self.readers = self.readers, None
         if readers is not None:
             readers.close()
-
-    def close(self) -> None:
-        """Stop polling and close the state."""
-        if self._next_version_poll is not None:
-            self._next_version_poll.cancel()
-            self._next_version_poll = None
-        self.close_readers()
 
     def _open(self, name: str) -> None:
         path = self._directory / name
@@ -329,8 +294,8 @@ class SharedReplicatedStore(ReplicatedStore):
     :param state: this process's view of the node.
     """
 
-    def __init__(self, state: SharedState, node: LocalNode | None = None) -> None:
-        super().__init__(state, state, node)
+    def __init__(self, state: SharedState) -> None:
+        super().__init__(state, state)
         self._shared = state
         self._removal_check = LoopingCall(state.close_if_removed)
         self._removal_check.clock = state.reactor
@@ -344,12 +309,11 @@ class SharedReplicatedStore(ReplicatedStore):
         if not self._open:
             self._open = True
             self._removal_check.start(_REPLACEMENT_POLL_SECONDS, now=False)
-            self._shared.poll_version()
 
     def close(self) -> Deferred[None]:
         """Reject further calls."""
         if self._open:
             self._open = False
             self._removal_check.stop()
-        self._shared.close()
+        self._shared.close_readers()
         return succeed(None)

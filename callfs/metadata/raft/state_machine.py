@@ -31,7 +31,6 @@ from callfs.cluster.interfaces import (
 from callfs.encryption.keys import Keyring
 from callfs.errors import InsufficientStorage, MetadataUnavailable
 from callfs.ids import TokenBytes
-from callfs.metadata.features import COMMAND_VERSION
 from callfs.metadata.raft.execute import Halted, StatePart
 from callfs.metadata.raft.snapshots import SnapshotDirectory, verify_inline_content
 from callfs.metadata.raft.state_files import STATE_DIRECTORY, StateDirectory, SwitchFailed
@@ -77,7 +76,6 @@ class MetadataState:
         :meth:`wait_for_readers`.
     """
 
-    command_version = COMMAND_VERSION
     _log = Logger()
 
     def __init__(

@@ -13,38 +13,26 @@ from zope.interface import implementer
 from callfs.cluster.interfaces import Applied
 from callfs.errors import InsufficientStorage, MetadataUnavailable, PermissionDenied
 from callfs.metadata.commands import (
-    Activate,
     Command,
-    CreateFile,
-    Move,
     Purged,
-    PutFile,
     TakeApart,
 )
 from callfs.metadata.export_format import Record
-from callfs.metadata.features import Feature, rules_of
 from callfs.metadata.interfaces import (
     IMetadataStore,
-    ReplicationBacklog,
     StoredChain,
-    StoredFile,
     UnfinishedImport,
     WrongStore,
 )
-from callfs.metadata.older_saves import apply_after_upgrade
 from callfs.metadata.raft.codec import decode_outcome, encode_command
 from callfs.metadata.raft.execute import METADATA
 from callfs.metadata.reads import StoreReads
-from callfs.metadata.records import Row
-from callfs.metadata.rolling_upgrade import LocalNode, apply_compatibly, is_supported
 from callfs.metadata.sql.statements import ANY_CHILD
 from callfs.metadata.sqlite import queries
-from callfs.metadata.sqlite.activation import is_activated
 from callfs.metadata.sqlite.disk import free_page_bytes
 from callfs.metadata.sqlite.readers import Readers
 from callfs.metadata.sqlite.rows import REMOVED
 from callfs.metadata.sqlite.transaction import Transaction
-from callfs.metadata.vacancies import REFILL_TIME
 from callfs.model import Inode, Principal
 from callfs.runtime.deferreds import returns_deferred
 
@@ -52,14 +40,11 @@ from callfs.runtime.deferreds import returns_deferred
 class Replicator(Protocol):
     """The subset of :class:`callfs.cluster.interfaces.IReplicator` that the store needs."""
 
-    def propose(self, command: bytes, version: int = 1, needs_space: bool = False) -> Deferred[Applied]:
+    def propose(self, command: bytes, needs_space: bool = False) -> Deferred[Applied]:
         """Propose a command to be applied on all nodes."""
 
     def read_barrier(self) -> Deferred[int]:
         """Fire when this node's copy contains everything that was acknowledged before the call."""
-
-    def version(self) -> int:
-        """Return the latest command version that all members support."""
 
 
 class LocalState(Protocol):
@@ -84,26 +69,16 @@ class ReplicatedStore(StoreReads):
 
     :param replicator: the cluster. The caller starts and stops it.
     :param state: this node's copy, which the replicator opens and closes.
-    :param node: see :func:`callfs.metadata.rolling_upgrade.apply_compatibly`.
     """
 
     queries = queries
 
-    def __init__(self, replicator: Replicator, state: LocalState, node: LocalNode | None = None) -> None:
+    def __init__(self, replicator: Replicator, state: LocalState) -> None:
         self.store_id = ""
         self.was_empty = False
         self._replicator = replicator
         self._state = state
-        self._node = node
         self._open = False
-        self._is_activated = False
-        self._upgraded_by = 0
-        """The time of this process's first command of the latest version. The upgrade may have ended just then."""
-
-    @property
-    def version(self) -> int:  # type: ignore[override]
-        """The latest command version that all members support."""
-        return self._replicator.version()
 
     @returns_deferred
     async def open(self, importing: bool = False, expected_id: str | None = None) -> None:
@@ -148,18 +123,6 @@ class ReplicatedStore(StoreReads):
         """
         if not self._open:
             return fail(_not_open())
-        if not is_supported(self._replicator.version(), command):
-            return Deferred.fromCoroutine(apply_compatibly(self, command, self._node, self._apply))
-        self._upgraded_by = self._upgraded_by or command.at
-        if (
-            isinstance(command, CreateFile | PutFile | Move)
-            and command.save_began is not None
-            and command.save_began <= self._upgraded_by + REFILL_TIME
-        ):
-            return Deferred.fromCoroutine(apply_after_upgrade(self, command, self._apply))
-        return self._apply(command)
-
-    def _apply[R](self, command: Command[R]) -> Deferred[R]:
         if isinstance(command, TakeApart):
             # Every node submits this periodically, usually with nothing to purge. Avoid replicating those no-ops.
             return self._inline(_has_removed_trees).addCallback(
@@ -168,11 +131,7 @@ class ReplicatedStore(StoreReads):
         return self._propose(command)
 
     def _propose[R](self, command: Command[R]) -> Deferred[R]:
-        proposed = self._replicator.propose(
-            METADATA + encode_command(command),
-            int(command.required_feature()),
-            needs_space=command.needs_space,
-        )
+        proposed = self._replicator.propose(METADATA + encode_command(command), needs_space=command.needs_space)
 
         def decode(applied: Applied) -> R:
             result: R = decode_outcome(command, applied.result)
@@ -185,7 +144,7 @@ class ReplicatedStore(StoreReads):
         failure.trap(InsufficientStorage)
 
         def check(readers: Readers) -> Deferred[PermissionDenied | None]:
-            return readers.threaded(_permission_error, command, rules_of(self.version))
+            return readers.threaded(_permission_error, command)
 
         async def refuse() -> R:
             # A full node may be unable to catch up, so only a denial waits for a read barrier to confirm it.
@@ -195,23 +154,6 @@ class ReplicatedStore(StoreReads):
 
         return Deferred.fromCoroutine(refuse())
 
-    def get(self, path: str, seen_by: Principal | None = None) -> Deferred[Inode | None]:
-        """Return the inode at a canonical path if it is visible."""
-        return self._read_with_current_rules(super().get, path, seen_by)
-
-    def get_with_content(self, path: str, seen_by: Principal | None = None) -> Deferred[StoredFile | None]:
-        """Return the inode at a canonical path if it is visible, with its inline content if it has any."""
-        return self._read_with_current_rules(super().get_with_content, path, seen_by)
-
-    def _read_with_current_rules[R](
-        self, read: Callable[[str, Principal | None], Deferred[R]], path: str, seen_by: Principal | None
-    ) -> Deferred[R]:
-        """Repeat a read if mode enforcement began during it, because another node may have restricted the path."""
-        found = read(path, seen_by)
-        if seen_by is None or self.enforces_mode:
-            return found
-        return found.addCallback(lambda response: read(path, seen_by) if self.enforces_mode else response)
-
     def get_likely_chain(self, path: str, with_content: bool) -> Deferred[StoredChain]:
         """Return the existing inodes along a path that probably exists."""
         return self._inline(queries.get_likely_chain, path, with_content)
@@ -219,31 +161,9 @@ class ReplicatedStore(StoreReads):
     def _get_visible(self, path: str, principal: Principal) -> Deferred[Inode | None]:
         return self._inline(queries.get_visible, path, principal)
 
-    def records(self, start: str, end: str, limit: int = 1000, reverse: bool = False) -> Deferred[Sequence[Row]]:
-        """
-        Return a page of the record table.
-
-        The first read after an upgrade activates format 3, unless a command has done so. Otherwise a reader could
-        start to follow the feed before all changes are appended to it.
-        """
-        read = super().records
-        if self._is_activated or not self.supports(Feature.FORMAT_3):
-            return read(start, end, limit, reverse)
-        return self._activate().addCallback(lambda _: read(start, end, limit, reverse))
-
-    @returns_deferred
-    async def _activate(self) -> None:
-        if not await self._inline(is_activated):
-            await self._propose(Activate(at=0))
-        self._is_activated = True
-
     def free_page_bytes(self) -> Deferred[int]:
         """Return the reusable space in this node's database."""
         return self._inline(free_page_bytes)
-
-    def replication_backlog(self) -> Deferred[Sequence[ReplicationBacklog]]:
-        """Return the replication backlog per node. Unlike in the base class, the read timeout applies."""
-        return self._threaded(queries.replication_backlog)
 
     def export(self, consume: Callable[[Sequence[Record]], None]) -> Deferred[None]:
         """Pass all records from one consistent view to ``consume``, on a pool thread."""
@@ -333,10 +253,6 @@ class RecentStore(ReplicatedStore):
             return fail(_not_open())
         return self._barrier().addCallback(self._run_inline, query, args)
 
-    def replication_backlog(self) -> Deferred[Sequence[ReplicationBacklog]]:
-        """Return the replication backlog per node."""
-        return self._remembered(("backlog",), super().replication_backlog)
-
     def record_groups(self, prefix: str) -> Deferred[Sequence[str]]:
         """Return the groups of the keys that start with ``prefix``."""
         return self._remembered(("groups", prefix), partial(super().record_groups, prefix))
@@ -361,9 +277,9 @@ def _not_open() -> MetadataUnavailable:
     return MetadataUnavailable("the metadata store isn't open")
 
 
-def _permission_error(connection: Any, command: Command[Any], rules: int) -> PermissionDenied | None:
+def _permission_error(connection: Any, command: Command[Any]) -> PermissionDenied | None:
     with queries.snapshot(connection):
-        return Transaction(connection, rules).permission_error(command)
+        return Transaction(connection).permission_error(command)
 
 
 def _has_removed_trees(connection: Any) -> bool:

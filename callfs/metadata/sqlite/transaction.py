@@ -62,7 +62,7 @@ class Transaction:
     :param rules: the rules version; see :class:`callfs.metadata.decisions.facts.Facts`.
     """
 
-    def __init__(self, connection: sqlite3.Connection, rules: int) -> None:
+    def __init__(self, connection: sqlite3.Connection, rules: int = 7) -> None:
         self._cache = TransactionCache(connection)
         self._facts = SqliteFacts(self._cache, rules)
         self._decisions = DECISIONS if rules >= 3 else LEGACY_DECISIONS

@@ -10,6 +10,7 @@ from callfs.cluster.interfaces import ChangeRefused, ClusterStatus, IReplicator
 from callfs.config.addresses import base_url, parse_host_port
 from callfs.encryption.keys import Fingerprints, Keyring
 from callfs.errors import BadRequest, Conflict, NotFound
+from callfs.formats import FORMAT
 from callfs.raft.membership import Member
 from callfs.raft.types import PeerStatus
 from callfs.web.bodies import JsonBody, read_json
@@ -146,7 +147,7 @@ def _member(member: Member) -> dict[str, Any]:
         "raft_addr": member.raft_address,
         "api_endpoint": member.api_endpoint,
         "disk_id": member.disk_id,
-        "version": member.version,
+        "version": FORMAT,
     }
 
 

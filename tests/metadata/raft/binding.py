@@ -5,7 +5,6 @@ from typing import Any
 
 from twisted.internet import reactor
 
-from callfs.metadata.features import COMMAND_VERSION
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.raft.state_machine import MetadataState
 from callfs.metadata.raft.store import ReplicatedStore
@@ -19,11 +18,8 @@ from tests.support.single_log import SingleLog
 class SingleLogBinding(OnDisk):
     """
     To be mixed, first, with trial's ``TestCase``: stores in folders that go away with the test.
-
-    :cvar version: the newest that all members of the cluster know.
     """
 
-    version = COMMAND_VERSION
     _log: SingleLog | None = None
     _state: MetadataState | None = None
 
@@ -43,7 +39,7 @@ class SingleLogBinding(OnDisk):
     async def open_store(self) -> IMetadataStore:
         """A store with an empty state."""
         state = self.state(self.folder())
-        log = SingleLog(state, self.version)
+        log = SingleLog(state)
         await log.start()
         self.addCleanup(log.stop)
         if self._log is None:
