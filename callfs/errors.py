@@ -5,6 +5,7 @@ The codes are part of the API contract. A single table in ``callfs.web.errors`` 
 must help the caller and must never reveal internals such as disk paths, SQL or secrets.
 """
 
+from collections.abc import Sequence
 from typing import Any, ClassVar
 
 
@@ -281,6 +282,19 @@ class MetadataUnavailable(RetryableError):
     code = "METADATA_UNAVAILABLE"
     is_damaged = False
     """Whether the database is corrupt. This is not a subclass, because metrics publish the name of the class."""
+
+
+class UpgradeWaiting(MetadataUnavailable):
+    """
+    The store cannot be upgraded until other nodes are upgraded or stopped. Opening it may be retried.
+
+    :param message: what the node waits for, including the names of those nodes.
+    :param nodes: the IDs of those nodes.
+    """
+
+    def __init__(self, message: str, nodes: Sequence[str]) -> None:
+        super().__init__(message)
+        self.nodes = tuple(nodes)
 
 
 class PeerUnavailable(RetryableError):
