@@ -455,20 +455,6 @@ class LinkTerms(msgspec.Struct, frozen=True, omit_defaults=True):
     omits_private: bool = False
 
     @property
-    def needs_format_3(self) -> bool:
-        """Whether the terms have a field that older versions would drop."""
-        has_delivery = any(isinstance(claim.delivery, Delivery) for claim in self.claims)
-        has_counts = has_delivery or self.delivered > 0 or self.interrupted > 0
-        return (
-            has_counts or self.issued_for is not None or self.key_id is not None or self.max_uses == UNLIMITED_USES
-        )
-
-    @property
-    def needs_format_4(self) -> bool:
-        """Whether the terms have a field that versions up to format 3 would drop."""
-        return self.closed is not None or self.salt is not None
-
-    @property
     def is_plain(self) -> bool:
         """Whether older versions, which predate link terms, also support this link."""
         return self.kind is LinkKind.FILE and self.max_uses == 1 and self.password is None

@@ -59,19 +59,15 @@ class Access(msgspec.Struct, frozen=True):
     on_parent: Level
 
     @staticmethod
-    def along(principal: Principal, chain: Sequence[Inode], enforces_mode: bool = True) -> Access:
-        """
-        Apply the rules to the existing inodes of a path, root first.
-
-        :param enforces_mode: false for Raft entries of rules version 1, under which nothing is closed.
-        """
+    def along(principal: Principal, chain: Sequence[Inode]) -> Access:
+        """Apply the rules to the existing inodes of a path, root first."""
         if principal.is_admin or principal.is_limited_admin:
             return Access(principal, chain, chain, _MANAGE, _MANAGE, _MANAGE)
         user, is_reachable, others_level, granted = principal.user, not principal.is_restricted, _APPEND, _NONE
         has_grants, is_parent_readable, seen = True, True, (0, False, _NONE, _NONE, _NONE)
         for length, inode in enumerate(chain, 1):
             on_parent = granted
-            if not inode.mode & OTHERS_MAY_READ and inode.owner != user and enforces_mode:
+            if not inode.mode & OTHERS_MAY_READ and inode.owner != user:
                 is_reachable, granted = False, _NONE
             if inode.headers and (not user or ACCESS_ATTRIBUTE in inode.headers):
                 settings = settings_of(inode)

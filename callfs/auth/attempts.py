@@ -12,7 +12,6 @@ from callfs.errors import AuthenticationFailed, CodeRequired, PermissionDenied, 
 from callfs.fs.accounts.keys import NewKey, SessionTerms
 from callfs.fs.filesystem import Filesystem
 from callfs.metadata.accounts import User
-from callfs.metadata.features import Feature, require
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.telemetry.metrics import Metrics
 
@@ -62,7 +61,6 @@ class Attempts:
         :param name: the user whose password is tried. It is not logged, because it may be a mistyped password.
         :raises RateLimited: too many attempts have failed. The block does not run.
         """
-        require(self._metadata, Feature.FORMAT_3, "signing in without an API key")
         self._take(self._by_address, address, "from this address")
         if name is not None:
             self._take(self._by_name, _name_key(name), "for this user")
@@ -108,8 +106,6 @@ class Attempts:
         with self.counted(terms.address, name):
             tag = None
             if self._root.matches(name, password):
-                # An older node would keep accepting the session after a change of the password.
-                require(self._metadata, Feature.FORMAT_4, "signing in with the root password")
                 tag = self._root.tags[0]  # before a reload can replace it
                 user = await self._accounts.ensure_record(name)
             else:

@@ -42,7 +42,6 @@ from callfs.jobs.health.store import (
     describe_history,
     node_subject,
 )
-from callfs.metadata.features import accepts_node_tokens
 from callfs.metadata.go_server import GoServerDatabase
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.encryption import encryption_of
@@ -139,9 +138,7 @@ def doctor() -> None:
                 show(_to_findings(Code.COMPONENT_FAILED, about(Kind.S3), warnings))
         show(warning(Code.FOREIGN_FILES, about(Kind.FOREIGN_FILES), notice) for notice in notices if notice)
         show(checksums + history)
-        # The local copy of a Raft store does not know the versions of the other members.
-        uses_tokens = bool(nodes) and not config.raft_metadata and accepts_node_tokens(store)
-        show(check_daemon(config, nodes, set(problems), uses_tokens))
+        show(check_daemon(config, nodes, set(problems)))
         if problems:
             raise CommandFailed(count_text(len(problems), "finding"))
 
@@ -185,14 +182,11 @@ async def check_local_checksums(config: Config, store: IMetadataStore) -> list[F
     return await check_checksums(config, store, disk, lambda blob_id: succeed(read_sidecar(layout, blob_id)))
 
 
-def check_daemon(
-    config: Config, nodes: list[Instance], reported: set[str], uses_tokens: bool = True
-) -> Iterator[Finding]:
+def check_daemon(config: Config, nodes: list[Instance], reported: set[str]) -> Iterator[Finding]:
     """
     Contact every node, and report the daemon's assessment.
 
     :param reported: the subject labels of the problems that this process has already found on this node.
-    :param uses_tokens: whether diskless nodes accept a token instead of the internal secret.
     """
     own_id = config.instance_discovery.instance_id
     try:
@@ -200,9 +194,9 @@ def check_daemon(
             findings = settled(client.status)["findings"]
     except ClientError as error:
         yield explain_failure(config, error)
-        yield from (check_node(config, node, False, uses_tokens) for node in nodes if node.id != own_id)
+        yield from (check_node(config, node, False) for node in nodes if node.id != own_id)
         return
-    contacted = {node_subject(node): check_node(config, node, len(nodes) == 1, uses_tokens) for node in nodes}
+    contacted = {node_subject(node): check_node(config, node, len(nodes) == 1) for node in nodes}
     yield from contacted.values()
     for each in findings:
         code, subject = identify(each)
@@ -226,10 +220,10 @@ def check_daemon(
             )
 
 
-def check_node(config: Config, node: Instance, is_alone: bool, uses_tokens: bool) -> Finding:
+def check_node(config: Config, node: Instance, is_alone: bool) -> Finding:
     """Contact a node, and compare its clock with the local clock."""
     url = node_url(config, node.id, node.api_endpoint)
-    token_for = node.id if uses_tokens and node.root_id is None else None
+    token_for = node.id if node.root_id is None else None
     try:
         # Other nodes must be able to verify the certificate. A single node may trust its own.
         client = connect(config, url, PROBE_TIMEOUT_SECONDS, own_certificate=is_alone, token_for=token_for)

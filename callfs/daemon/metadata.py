@@ -22,7 +22,6 @@ from callfs.locks.instrumented import InstrumentedLocks
 from callfs.locks.interfaces import ILockService
 from callfs.locks.local import LocalLocks
 from callfs.locks.shared import LocalWorkerLocks
-from callfs.metadata.features import Feature
 from callfs.metadata.instrumented import instrumented_store
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.sqlite.disk_waits import DiskWaits
@@ -154,8 +153,7 @@ def inline_space_check(
     gauge = FreeSpaceGauge(path, config.server.min_free_bytes, now_seconds)
     if isinstance(store, SqliteStore):
         return lambda: gauge.has_space() or store.has_free_pages()
-    # A Raft cluster stores inline content only once every node supports it.
-    return lambda: store.supports(Feature.FORMAT_2) and gauge.has_space()
+    return gauge.has_space
 
 
 def redis_access(config: MetadataStoreConfig | DlmConfig) -> RedisAccess:

@@ -62,7 +62,6 @@ from callfs.jobs.duplicate_id import DuplicateIdWatch
 from callfs.jobs.heartbeat import Heartbeat
 from callfs.jobs.notifications.notifier import startup_problem
 from callfs.jobs.notifications.without_daemon import report_once
-from callfs.metadata.features import COMMAND_VERSION
 from callfs.metadata.sqlite.store import SqliteStore
 from callfs.metadata.storage.topology import NodeReport
 from callfs.offline.saved_metadata import continue_upgrade, end_upgrade, refuse_while_restoring
@@ -410,7 +409,7 @@ class NodeService(Service):
             state = free, used, node.scrubber.is_checked, node.reconciler.failing_count, reclaimable
             if self._config.raft_metadata:
                 return NodeReport(*state)
-            return NodeReport(*state, level=COMMAND_VERSION)
+            return NodeReport(*state, level=10)
 
         if node.disk is not None:
             node.disk.presence.expected = identity

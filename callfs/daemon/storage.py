@@ -34,7 +34,6 @@ from callfs.config.schema import Config
 from callfs.daemon.process import node_budget
 from callfs.encryption.keys import Keyring
 from callfs.jobs.purge.space_requests import Resource, SpaceRequests
-from callfs.metadata.features import accepts_node_tokens
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failpoints import Failpoint
@@ -269,7 +268,6 @@ def build_peer_clients(
     client = PeerClient(
         reactor,
         secrets=config.auth.internal_proxy_secret,
-        uses_tokens=lambda: accepts_node_tokens(store),
         buffer_bytes=lambda: memory.buffer_bytes,
         policy=VerifiedPeers(),
         connect_seconds=config.server.file_op_timeout,

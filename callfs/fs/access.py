@@ -22,7 +22,7 @@ from callfs.permissions import OTHERS_MAY_READ, Access, as_waypoint, check_scope
 
 async def access_to(metadata: IMetadataStore, principal: Principal, path: str) -> Access:
     """Return the principal's access to the deepest inode of a path that they can see."""
-    return Access.along(principal, await metadata.get_chain(path), metadata.enforces_mode)
+    return Access.along(principal, await metadata.get_chain(path))
 
 
 async def require_level(context: FileContext, principal: Principal, path: str, level: Level) -> Inode:
@@ -67,7 +67,7 @@ async def find_readable(context: FileContext, principal: Principal, path: str, w
         if found is not None and may_read_entry(principal, found.inode):
             return found
     chain, content = await metadata.get_likely_chain(path, with_content)
-    access = Access.along(principal, chain, metadata.enforces_mode)
+    access = Access.along(principal, chain)
     if access.level_at(path):
         return StoredFile(access.inode, content)
     return StoredFile(await readable_or_waypoint(metadata, access, path))

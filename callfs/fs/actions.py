@@ -38,7 +38,7 @@ async def actions_in(metadata: IMetadataStore, principal: Principal, page: Page)
         if parent not in chains:
             # The ancestors have no effect on an administrator's permissions.
             chains[parent] = () if principal.is_admin else await metadata.get_chain(parent)
-        found.append(Access.along(principal, (*chains[parent], inode), metadata.enforces_mode))
+        found.append(Access.along(principal, (*chains[parent], inode)))
     inodes = [access.whole_chain[-1] for access in found]
     # Foreign entries limit only what ownership allows.
     owned = [inode.id for inode in inodes if inode.is_directory and inode.owner == principal.user]

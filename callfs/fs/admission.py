@@ -10,17 +10,8 @@ from callfs.metadata.decisions.tree.lookup import PathLookup
 from callfs.metadata.interfaces import IMetadataStore
 
 
-class _WriteFacts(Prefetched):
-    """The subset of facts that the checks need."""
-
-    def __init__(self, metadata: IMetadataStore) -> None:
-        super().__init__(metadata)
-        self.rules = metadata.rules
-        self.enforces_mode = metadata.enforces_mode
-
-
 async def check_early(metadata: IMetadataStore, write: PlannedWrite) -> PathLookup:
     """Raise the error with which a write's decision would refuse it now, or return its destination."""
-    facts = _WriteFacts(metadata)
+    facts = Prefetched(metadata)
     facts.add_chain(write.path, await metadata.get_chain(write.path))
     return await facts.run(partial(check_planned_write, write, cast(Facts, facts)))

@@ -69,12 +69,11 @@ class CachedReads:
         started = time.monotonic()
         chains = self.store.chains_now(paths) or {}
         seconds = (time.monotonic() - started) / len(paths)
-        enforces_mode = self._context.metadata.enforces_mode
         files: list[CachedFile | None] = []
         for principal, path in zip(principals, paths, strict=True):
             chain, inline = chains.get(path, ((), None))
             is_file = bool(chain) and chain[-1].blob is not None
-            if is_file and Access.along(principal, chain, enforces_mode).level_at(path):
+            if is_file and Access.along(principal, chain).level_at(path):
                 files.append(CachedFile(principal, chain, inline, seconds))
             else:
                 files.append(None)

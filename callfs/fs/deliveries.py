@@ -37,7 +37,6 @@ from callfs.errors import CallFSError, PermissionDenied
 from callfs.fs.context import FileContext
 from callfs.metadata.commands import MAX_RECORD_WRITES, WriteRecords
 from callfs.metadata.decisions.tree.deliveries import MAX_EMPTY_TIME, stamp_of
-from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import DropRecords, RecordKind, SetRecord, key_range
 from callfs.model import Inode, Principal
@@ -97,8 +96,6 @@ class Deliveries:
 
     async def note(self, principal: Principal, inode: Inode, file_seconds: float = FILE_SECONDS) -> None:
         """Record that the session has created an entry that it may not change, or has published its content."""
-        if not self._context.metadata.supports(Feature.FORMAT_5):
-            return
         earlier = self._table_of(inode).get(inode.id)
         seconds = DIRECTORY_SECONDS if inode.is_directory else file_seconds
         is_renamed = earlier is not None and earlier.terms.is_renamed

@@ -15,7 +15,6 @@ from callfs.fs.session import Session
 from callfs.fs.write.spec import Source, WriteSpec
 from callfs.fs.write.vacated import inherited_spelling
 from callfs.metadata.commands import AttributeChanges, Locked, Written
-from callfs.metadata.features import Feature
 from callfs.model import NO_PRECONDITIONS, Inode, Level, Preconditions
 from callfs.sharing import Intent
 
@@ -40,8 +39,6 @@ class DriveSession(Session, frozen=True):
 
     async def create_placeholder(self, path: str, spec: WriteSpec) -> Inode:
         """Create an empty file in order to lock it."""
-        if not self._context.metadata.supports(Feature.FORMAT_5):
-            await self.check_may_change_new(path)
         return (await self.save(path, spec, Source(b"", 0))).inode
 
     async def remove_placeholder(self, file: Inode, lock_tokens: tuple[str, ...]) -> None:
@@ -100,7 +97,7 @@ class DriveSession(Session, frozen=True):
 
     async def _needs_delivery(self, path: str) -> bool:
         """Return whether the principal cannot change the entry at a path, or a new one there."""
-        if self.principal.is_admin or not self._context.metadata.supports(Feature.FORMAT_5):
+        if self.principal.is_admin:
             return False
         access = await self.access(path)
         if access.inode.path == path:

@@ -13,7 +13,6 @@ from callfs.errors import CallFSError, Conflict
 from callfs.fs.context import FileContext
 from callfs.fs.session import Session
 from callfs.metadata.commands import WriteRecords
-from callfs.metadata.features import Feature
 from callfs.metadata.short_lived import FAILED_REPLACEMENTS, FailedReplacement
 from callfs.metadata.upload_marks import content_stamp
 from callfs.model import Inode, Level, Principal
@@ -39,7 +38,7 @@ class FailedReplacements:
 
     async def _note(self, principal: Principal, path: str) -> None:
         context = self._context
-        if principal.level < Level.WRITE or not context.metadata.supports(Feature.FORMAT_6):
+        if principal.level < Level.WRITE:
             return
         with suppress(CallFSError):  # usually, there was no file to replace
             file = await Session(context, principal).stat_for_removal(path)

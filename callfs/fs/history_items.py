@@ -338,8 +338,6 @@ class ItemReader:
 
     def _paths_of(self, item: FoundItem) -> Sequence[str]:
         place = item.place
-        if self._metadata.rules < 4:
-            return place.former_paths  # a restore accepts no other during a rolling upgrade
         # The former directory of a file may have moved to where the principal must not learn its name.
         if place.path != place.slot_path and not Access.along(self._principal, place.slot).level_at(
             place.slot_path

@@ -28,7 +28,6 @@ from callfs.fs.open_multipart import UnfinishedMultipart
 from callfs.metadata.accounts import KEYS, SESSIONS, USERS, is_session
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.decisions.tree import lock_records
-from callfs.metadata.features import Feature
 
 
 class Endings:
@@ -52,8 +51,6 @@ class Endings:
 
     async def is_abandoned(self, key_id: str | None) -> bool:
         """Return whether an unfinished upload must make way, given the last credential that added to it."""
-        if not self._context.metadata.supports(Feature.FORMAT_6):
-            return False  # older nodes do not record that another key has continued it
         return await self.has_ended(key_id) and not await self._context.is_rewound()
 
     async def _read(self, key_id: str) -> bool:
@@ -82,8 +79,6 @@ async def release_locks(context: FileContext, only: Collection[str] | None = Non
         return only is None or USERS.prefix + user in only or f"{kind.prefix}{key_id}" in only
 
     metadata, endings = context.metadata, Endings(context)
-    if not metadata.supports(Feature.FORMAT_6):
-        return
     async for lock in lock_records.LOCKS_BY_PATH.read_all(metadata):
         if is_selected(lock.value.user, lock.value.key_id) and await endings.has_ended(lock.value.key_id):
             writes = tuple(lock_records.delete([lock]))

@@ -164,7 +164,7 @@ class Visibility:
         self._chain: Sequence[Inode] = ()
         self._unreadable: set[str] = set()
         self.readable: dict[str, Access] = {}
-        self.sees_everything = top.principal.is_admin or not metadata.enforces_mode
+        self.sees_everything = top.principal.is_admin
         self._note(top.whole_chain[-1].path, top)
 
     def _note(self, directory: str, access: Access | None) -> None:

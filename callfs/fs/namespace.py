@@ -39,9 +39,7 @@ from callfs.metadata.decisions.tree.lookup import check_may_write, existing_entr
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.history.items import Kind, item_path
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.metadata.older_saves import without_intent
 from callfs.metadata.quotas import user_account
-from callfs.metadata.rolling_upgrade import lower
 from callfs.model import Inode, Link, Preconditions, Principal
 from callfs.paths import depth, is_hidden
 from callfs.permissions import check_scope
@@ -201,12 +199,9 @@ class _MoveFacts(Prefetched):
 
     counts_foreign = False
 
-    def __init__(self, metadata: IMetadataStore, with_children: set[str], longest: int) -> None:
+    def __init__(self, metadata: IMetadataStore, with_children: set[str]) -> None:
         super().__init__(metadata)
-        self.rules = metadata.rules
-        self.enforces_mode = metadata.enforces_mode
         self._with_children = with_children
-        self._longest = longest
 
     def has_children(self, directory_id: str) -> bool:
         return directory_id in self._with_children
@@ -216,9 +211,6 @@ class _MoveFacts(Prefetched):
 
     def links_of(self, _inode_id: str) -> Sequence[Link]:
         return ()  # they never make a move fail
-
-    def longest_path_bytes(self, _directory: str) -> int:
-        return self._longest
 
 
 async def check_move(context: FileContext, command: Move) -> None:
@@ -243,19 +235,10 @@ async def check_move(context: FileContext, command: Move) -> None:
 
 async def _prefetch_facts(context: FileContext, command: Move) -> _MoveFacts:
     metadata, with_children = context.metadata, set[str]()
-    source, destination = [(await metadata.get_chain(path))[-1] for path in (command.source, command.destination)]
+    destination = (await metadata.get_chain(command.destination))[-1]
     if destination.is_directory and await metadata.list_children(destination.id, limit=1):
         with_children.add(destination.id)
-    longest = await _longest_path_bytes(context, source) if metadata.rules == 1 else 0
-    return _MoveFacts(metadata, with_children, longest)
-
-
-async def _longest_path_bytes(context: FileContext, directory: Inode) -> int:
-    after, longest = "", 0
-    while directory.is_directory and (page := await context.metadata.walk(directory.path, after, limit=_PAGE_SIZE)):
-        longest = max(longest, *(len(inode.path.encode()) for inode in page))
-        after = page[-1].path
-    return longest
+    return _MoveFacts(metadata, with_children)
 
 
 async def move(context: FileContext, principal: Principal, request: MoveRequest) -> Moved:
@@ -300,9 +283,7 @@ async def _relocate(context: FileContext, principal: Principal, request: MoveReq
     relocation = Relocation(context, principal, source, request, cluster)
     if not await relocation.is_needed():
         return None
-    command = _move_command(context, principal, request)
-    lower(context.metadata, without_intent(command))  # refuse it now, rather than after the content has moved
-    await check_move(context, command)
+    await check_move(context, _move_command(context, principal, request))
     await relocation.run()
     relocated = await context.metadata.get_by_id(source.id)
     if relocated is None or is_hidden(relocated.path):

@@ -10,7 +10,6 @@ from callfs import paths, permissions
 from callfs.errors import BadRequest, FileNotFound, NotADirectory, PermissionDenied
 from callfs.grants import settings_of
 from callfs.metadata.commands import SetDirectory
-from callfs.metadata.features import Feature, require
 from callfs.metadata.history.policy import FIELDS, NO_HISTORY, HistoryPolicy, firm_keep, own_history
 from callfs.metadata.quotas import (
     NO_QUOTA,
@@ -160,8 +159,6 @@ class Policies:
 
     def _view(self, principal: Principal, chain: Sequence[Inode], cluster: Cluster) -> PolicyView:
         view = _view(principal, chain, cluster, self._context.now())
-        if not self._context.metadata.supports(Feature.FORMAT_5):
-            return view  # clients take the field as the sign that every node honors their intents
         return replace(view, sharing=_effective_sharing(chain))
 
     async def find(self, after: str = "") -> tuple[dict[str, list[str]], str | None]:
@@ -239,9 +236,6 @@ class Policies:
             raise PermissionDenied(
                 "only administrators may change a storage policy or a quota, or the sharing policy"
             )
-        require(self._context.metadata, Feature.FORMAT_3, "changing a policy")
-        if change.child_quota:
-            require(self._context.metadata, Feature.FORMAT_7, "setting a child quota")
         if not 0 <= (change.history.keep or 0) <= self.max_keep:
             days = self.max_keep / 86_400
             raise BadRequest(f"keep must be from 0 to {self.max_keep} seconds ({days:g}d, limits.max_retention)")

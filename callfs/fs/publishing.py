@@ -25,7 +25,6 @@ from callfs.metadata.buckets.publishing import (
     is_public,
 )
 from callfs.metadata.decisions.tree.publishing import not_a_publisher, object_acl_refusal
-from callfs.metadata.features import Feature, require
 from callfs.metadata.interfaces import StoredFile
 from callfs.metadata.user_attributes import ALL_TAGS, tags_in, with_changes
 from callfs.model import ROOT_INODE, Inode, InodeType, Level, Principal
@@ -126,8 +125,7 @@ class Publishing:
 
     async def set_first_ownership(self, creator: Principal, bucket: Inode, ownership: Ownership) -> None:
         """Like :meth:`set_ownership`, for a new bucket. Format 3 does without it, and any key may set it."""
-        if self._context.metadata.supports(Feature.FORMAT_4):
-            await self.set_ownership(replace(creator, level=Level.MANAGE), bucket, ownership)
+        await self.set_ownership(replace(creator, level=Level.MANAGE), bucket, ownership)
 
     async def set_publishers(self, principal: Principal, path: str, publishers: Publishers | None) -> None:
         """Set who may publish in a bucket. Raises the errors of :class:`SetPublication`."""
@@ -138,7 +136,6 @@ class Publishing:
         is_manager = self._context.users.managers_may_publish and principal.level >= Level.MANAGE
         if not (principal.is_admin or is_manager):
             raise not_a_publisher(path, "managers", by_acl=True)
-        require(self._context.metadata, Feature.FORMAT_4, "publishing a bucket")
 
     async def _granted(self, bucket: Inode) -> list[str]:
         """Return the directories whose grants to ``anyone`` reach into a bucket."""
@@ -179,7 +176,7 @@ class Publishing:
         chain = await context.metadata.get_chain(path)
         publication = publication_of(bucket_of(chain, path))
         refusal = object_acl_refusal(principal, chain, managers_may_publish)
-        can_seal = refusal is None and first_private(chain) is None and context.metadata.supports(Feature.FORMAT_4)
+        can_seal = refusal is None and first_private(chain) is None
         result = _with_file(chain, path) if is_write else chain
         if not (can_seal or publication.blocks.block_public_acls) and is_public(result):
             return None
@@ -200,7 +197,7 @@ class Publishing:
         """Give a live file the ACL ``public-read``, or take it away. Raises the errors of :class:`SetObjectAcl`."""
         context = self._context
         request = await self.request_acl(principal, path, is_write=False) if is_public else None
-        if request is not None or (not is_public and context.metadata.supports(Feature.FORMAT_4)):
+        if request is not None or not is_public:
             command = SetObjectAcl(
                 at=context.now(), principal=principal, path=path, request=request, version_id=version_id
             )

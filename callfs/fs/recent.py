@@ -168,4 +168,4 @@ class _FeedSearch:
     def _may_read(self, principal: Principal, chain: Sequence[Inode]) -> bool:
         if not self._other_homes and _is_kept_in_other_home(principal, chain):
             return False
-        return bool(Access.along(principal, chain, self._metadata.enforces_mode).level_at(chain[-1].path))
+        return bool(Access.along(principal, chain).level_at(chain[-1].path))

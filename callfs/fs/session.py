@@ -5,6 +5,7 @@ from collections.abc import Coroutine
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from callfs.fs import access, namespace, read, write_locks
 from callfs.fs.actions import actions_in
@@ -29,7 +30,6 @@ from callfs.fs.write.free_name import FreeNamePublisher
 from callfs.fs.write.pipeline import Write
 from callfs.fs.write.publisher import Publisher, Recheck
 from callfs.fs.write.spec import Source, WriteSpec
-from callfs.fs.write.vacated import as_save
 from callfs.metadata.commands import AttributeChanges, Locked, Moved, Written
 from callfs.model import NO_PRECONDITIONS, Inode, Level, Preconditions, Principal
 from callfs.permissions import Access
@@ -143,7 +143,7 @@ class Session(msgspec.Struct, frozen=True):
 
     async def save(self, path: str, spec: WriteSpec, source: Source) -> Written:
         """Like :meth:`write`, but succeed a file that the user's editor has deleted or renamed."""
-        return await self.write(path, await as_save(self._context, self.principal, path, spec), source)
+        return await self.write(path, replace(spec, save_began=self._context.now()), source)
 
     def copy_file(self, source: str, path: str, spec: WriteSpec, share: bool = False) -> Operation[Written]:
         """Copy a file on the server. See :func:`callfs.fs.copies.copy_file.copy_file`."""

@@ -110,8 +110,7 @@ class TreeReader:
         return entry
 
     async def _directory(self, inode: Inode) -> Inode:
-        metadata = self._context.metadata
-        if metadata.enforces_mode and not may_read_entry(self._principal, inode):
+        if not may_read_entry(self._principal, inode):
             self.unreadable += 1
         else:
             await check_listable(self._context, inode)

@@ -17,7 +17,6 @@ from callfs.fs.usage.reader import Accuracy, Reading
 from callfs.fs.usage.records import NO_FILES
 from callfs.fs.usage.steps import start_recount
 from callfs.metadata.decisions.tree.quotas import write_demands
-from callfs.metadata.features import Feature, require
 from callfs.metadata.quotas import (
     NO_QUOTA,
     NOTHING,
@@ -106,7 +105,6 @@ class UsageReports:
 
         Raises the errors of :func:`callfs.fs.access.require_level`.
         """
-        self._require()
         access = await access_to(self._context.metadata, principal, path)
         inode = checked(access, path, Level.READ)
         with_history &= principal.level >= Level.WRITE
@@ -131,7 +129,6 @@ class UsageReports:
         Raises the errors of :func:`callfs.fs.access.require_level`. The principal must manage the directory. Unless
         it has a child quota, they must also be an administrator, because private subdirectories are included.
         """
-        self._require()
         metadata = self._context.metadata
         access = await access_to(metadata, principal, path)
         directory = checked(access, path, Level.MANAGE)
@@ -182,7 +179,6 @@ class UsageReports:
         """
         if user != principal.user and not principal.is_admin:
             raise PermissionDenied("only administrators may see the usage of other users")
-        self._require()
         account = user_account(user)
         reading = await self._read([account])
         is_unused = reading.users[account] == NO_FILES
@@ -198,7 +194,6 @@ class UsageReports:
         """
         if not principal.is_admin:
             raise PermissionDenied("only administrators may list the usage of all users")
-        self._require()
         reading = await self._read([ALL_USERS])
         users = sorted(name.removeprefix(USER_PREFIX) for name, each in reading.users.items() if each != NO_FILES)
         return {user: await self._of_user(user, reading) for user in users}, reading.accuracy
@@ -241,7 +236,6 @@ class UsageReports:
 
     async def start_recount(self) -> None:
         """Discard all totals and count the tree again. The usage job finishes a recount that takes long."""
-        self._require()
         await start_recount(self._context.metadata, self._context.now())
 
     async def _chain(self, path: str) -> Sequence[Inode]:
@@ -257,6 +251,3 @@ class UsageReports:
         context = self._context
         reading = await context.usage.read(context.metadata, context.clock, context.now(), accounts)
         return await count_uploads_once(context.metadata, context.usage.uploads, reading)
-
-    def _require(self) -> None:
-        require(self._context.metadata, Feature.FORMAT_3, "reporting usage")

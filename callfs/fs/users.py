@@ -29,7 +29,6 @@ from callfs.metadata.accounts import (
     is_oidc_group,
     is_session,
 )
-from callfs.metadata.features import Feature, require
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import INTERNAL_USER, Principal
 
@@ -105,13 +104,13 @@ class Users:
 
     async def record(self, user: str) -> User | None:
         """Read the record that is in effect for a user, bypassing the cache."""
-        store = self._store()
+        store = self._metadata
         stored = await USERS.read(store, user) if store is not None and is_name(user) else None
         return stored.value if stored is not None and self.applies(user, stored.value) else None
 
     async def is_stored(self, name: str) -> bool:
         """Return whether a stored user has this name, even if a user in the configuration hides them."""
-        store = self._store()
+        store = self._metadata
         stored = await USERS.read(store, name) if store is not None and is_name(name) else None
         return stored is not None and stored.value.configured_on is None
 
@@ -123,7 +122,7 @@ class Users:
         """Return whether a group exists. Every group of an identity provider does, even without members."""
         if is_oidc_group(name):
             return True
-        store = self._store()
+        store = self._metadata
         return store is not None and is_name(name) and await GROUPS.read(store, name) is not None
 
     async def account_id(self, user: str) -> str | None:
@@ -132,8 +131,6 @@ class Users:
 
         :raises callfs.errors.ServiceUnavailable: this node cannot read accounts yet.
         """
-        if self._metadata is not None:
-            require(self._metadata, Feature.FORMAT_3, "reading stored users")
         record = await self.record(user)
         return None if record is None or record.configured_on is not None else record.id
 
@@ -178,7 +175,6 @@ class Users:
         store = self._metadata
         if store is None:
             return None
-        require(store, Feature.FORMAT_3, "using stored keys")
         await self._validate()
         cache = self._credentials
         found = cache.get(key_id)
@@ -238,17 +234,12 @@ class Users:
             user, is_admin, is_restricted=record.is_restricted, groups=record.groups, quota=record.quota
         )
 
-    def _store(self) -> IMetadataStore | None:
-        """Return the store, unless it cannot have any accounts yet."""
-        store = self._metadata
-        return store if store is not None and store.supports(Feature.FORMAT_3) else None
-
     async def _validate(self) -> None:
         """Ensure that the cache reflects every revocation that was acknowledged before this call."""
         started = self._seconds()
         if started < self._trusted_until:
             return
-        store = self._store()
+        store = self._metadata
         revision = None
         if store is not None:
             stored = await REVISIONS.read(store, REVISION_NAME)

@@ -8,7 +8,6 @@ from msgspec import UNSET
 from callfs.errors import Conflict
 from callfs.fs.context import FileContext
 from callfs.metadata.commands import Locked, LockPath, RefreshLock, UnlockPath, WriteLock, WriteRecords
-from callfs.metadata.decisions import root_values
 from callfs.metadata.decisions.tree import lock_records
 from callfs.metadata.decisions.tree.lock_records import LOCKS_BY_PATH
 from callfs.metadata.decisions.tree.write_locks import covers
@@ -61,13 +60,7 @@ async def locks_at(context: FileContext, path: str, below: bool = False) -> list
     """See :meth:`callfs.fs.filesystem.Filesystem.locks`."""
     metadata, at = context.metadata, context.now()
     chain = await metadata.get_chain(path)
-    # The root holds locks only while a Raft cluster has older nodes. These locks outlive their files.
-    ids = {inode.path: inode.id for inode in chain}
-    found = {
-        lock.token: lock
-        for lock in root_values.locks_in(chain[0], at)
-        if ids.get(lock.path) == lock.inode_id or not is_within(path, lock.path)
-    }
+    found: dict[str, WriteLock] = {}
     for prefix in lock_records.name_prefixes(chain, at, below and chain[-1].path == path):
         found |= {stored.value.token: stored.value async for stored in LOCKS_BY_PATH.read_all(metadata, prefix)}
     return [

@@ -115,7 +115,7 @@ class Departures(PeriodicService):
                 ForgetInstance(at=context.now(), instance_id=node.id, silent_since=node.last_seen_at)
             )
         except Conflict:
-            return  # it has returned, or the walker has yet to turn its replications into goals
+            return  # it has returned
         _log.info("the diskless node {node} has stopped and was forgotten", event="node_departed", node=node.id)
         await release_reservation(context, node.id)
         await forget_schedule(context, node.id)

@@ -19,7 +19,6 @@ import msgspec
 from callfs.errors import CallFSError, InsufficientStorage, MetadataUnavailable, OutcomeUnknown, ServiceUnavailable
 from callfs.jobs.leases import Lease
 from callfs.jobs.services import new_job
-from callfs.metadata.features import Feature
 from callfs.metadata.records import MAX_VALUE_BYTES
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.periodic_job import PeriodicService
@@ -56,8 +55,7 @@ class MaintenanceLease(PeriodicService):
         """Acquire or renew the lease if possible."""
         context = self._context
         try:
-            has_leases = context.metadata.supports(Feature.FORMAT_3)
-            is_held = not has_leases or await self._lease.hold(int(self._has_bucket()), self._message())
+            is_held = await self._lease.hold(int(self._has_bucket()), self._message())
         except InsufficientStorage:
             is_held = True  # a full store cannot record a holder, and maintenance is what frees it
         except MetadataUnavailable, OutcomeUnknown, ServiceUnavailable:

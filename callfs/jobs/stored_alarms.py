@@ -7,7 +7,6 @@ import msgspec
 
 from callfs.errors import CallFSError
 from callfs.metadata.commands import WriteRecords
-from callfs.metadata.features import Feature
 from callfs.metadata.records import RecordKind
 from callfs.storage.context import StorageContext, microseconds
 from callfs.storage.finding_codes import Code, Kind, about
@@ -31,8 +30,6 @@ _ALARMS = RecordKind("job/alarm", _Raised)
 
 async def store_alarm(context: StorageContext, name: str, finding: Finding | None) -> None:
     """Raise or update an alarm, or clear it if ``finding`` is ``None``."""
-    if not context.metadata.supports(Feature.FORMAT_3):
-        return
     old = await _ALARMS.read(context.metadata, name)
     if finding is not None:
         raised = _Raised(EncodedFinding.of(msgspec.structs.replace(finding, alarm=name)), context.now())

@@ -20,7 +20,6 @@ from callfs.fs.usage.records import STATE_NAME, STATES, VERSION, UsageState
 from callfs.fs.usage.steps import take_step
 from callfs.jobs.leases import LeaseWatch
 from callfs.jobs.shared_results import SharedResult
-from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import Stored
 from callfs.model import FIRM_ID, HISTORY_ID
@@ -100,7 +99,7 @@ class UsageJob(PeriodicService):
     async def _catch_up(self) -> int:
         """Take steps until the stored totals are current, and return their number."""
         metadata, steps = self._metadata, 0
-        while metadata.supports(Feature.FORMAT_3) and not self.job.should_stop():
+        while not self.job.should_stop():
             stored = await STATES.read(self._recent, STATE_NAME)
             if stored is not None:
                 await self._measure_history(stored.value)

@@ -9,9 +9,7 @@ characters. Moves can nest directories to any depth, but a request walks at most
 
 - ``interfaces``: the store interface, :class:`IMetadataStore`
 - ``commands``: every mutation, as a frozen value
-- ``features``: the features that need all nodes of a Raft cluster to be upgraded
-- ``server_store``: finds out whether all nodes on PostgreSQL or Redis are upgraded
-- ``rolling_upgrade``: lowers or refuses a command until they are. ``older_saves`` does so for intents and saves
+- ``server_store``: the base class of the stores on PostgreSQL and Redis
 - ``vacancies``, ``backup_names``: the records and names by which an editor's save is recognized
 - ``records``: the ordered record table, in which new kinds of metadata are stored
 - ``activation``: completes the upgrade of a PostgreSQL or Redis store to format 3

@@ -4,8 +4,6 @@ Metadata commands. Every mutation is one frozen value that is applied atomically
 A command carries its own timestamp and all new IDs, so applying it needs no clock and no randomness. The same
 commands in the same order produce the same state on any store. Each command repeats the checks that the file system
 layer already made (permissions, existence, the expected generation), because the state may have changed since.
-
-During a rolling upgrade, :mod:`callfs.metadata.rolling_upgrade` lowers or refuses what older nodes cannot apply.
 """
 
 import enum
@@ -14,10 +12,7 @@ from typing import ClassVar
 import msgspec
 
 from callfs import paths
-from callfs.metadata import system_attributes
-from callfs.metadata.export_format import MAX_BATCH_RECORDS, Record, feature_of
-from callfs.metadata.features import Feature
-from callfs.metadata.history.early_purges import BURST
+from callfs.metadata.export_format import MAX_BATCH_RECORDS, Record
 from callfs.metadata.history.items import item_path
 from callfs.metadata.history.policy import NO_HISTORY, HistoryPolicy
 from callfs.metadata.quotas import Usage
@@ -34,11 +29,9 @@ from callfs.model import (
     Inode,
     Link,
     LinkTerms,
-    LocalPlacement,
     Preconditions,
     Principal,
     ReplicationTask,
-    S3Placement,
 )
 from callfs.sharing import Intent, Sharing
 
@@ -50,19 +43,13 @@ class Command[R](msgspec.Struct, frozen=True, kw_only=True, tag_field="command",
     The base class of all commands. ``R`` is the type of the command's result.
 
     :param at: the timestamp of the change, set by the command's creator.
-    :cvar since: the feature that introduced the command.
     :cvar needs_space: whether the command adds data. A Raft cluster accepts all others on a full disk, because they
         free space or help to free it.
     """
 
     at: int
 
-    since: ClassVar[Feature] = Feature.FORMAT_1
     needs_space: ClassVar[bool] = False
-
-    def required_feature(self) -> Feature:
-        """Return the feature that all nodes must support. A command with newer fields overrides this."""
-        return self.since
 
     def locks(self) -> tuple[str, ...]:
         """
@@ -76,32 +63,6 @@ class Command[R](msgspec.Struct, frozen=True, kw_only=True, tag_field="command",
 
 def _link(token_hash: bytes) -> str:
     return f"link {token_hash.hex()}"
-
-
-def _feature_of_blob(blob: BlobRef) -> Feature:
-    return Feature.FORMAT_1 if isinstance(blob.placement, (LocalPlacement, S3Placement)) else Feature.FORMAT_2
-
-
-def _feature_of_headers(headers: dict[str, str] | None) -> Feature:
-    if headers is None:
-        return Feature.FORMAT_1
-    return Feature.FORMAT_3 if system_attributes.has_any(headers) else Feature.FORMAT_2
-
-
-def _feature_of_write(command: CreateFile | PutFile) -> Feature:
-    of_fields = _feature_of_fields(command)
-    return system_attributes.required_feature(command.headers, system_attributes.FORMATS_IN_WRITE, of_fields)
-
-
-def _feature_of_fields(command: CreateFile | PutFile) -> Feature:
-    if command.readers is not None or command.save_began is not None or command.preconditions.delivery is not None:
-        return Feature.FORMAT_5
-    if command.goal is not None or command.usage is not None or command.preconditions.in_bucket:
-        return Feature.FORMAT_3
-    if command.mtime is not None or command.succeeds is not None or command.preconditions.inside is not None:
-        return Feature.FORMAT_3
-    of_mode = Feature.FORMAT_1 if command.mode is None else Feature.FORMAT_2
-    return max(of_mode, _feature_of_headers(command.headers), _feature_of_blob(command.blob))
 
 
 class Written(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -141,9 +102,9 @@ class CreateFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True
     :param usage: the totals of the quotas that apply; see :mod:`callfs.metadata.decisions.tree.quotas`.
     :param readers: who should read the file; see :mod:`callfs.metadata.decisions.namespace.readers`.
     :param save_began: when the upload began, if it can be part of an editor's save. The file then fills the user's
-        vacancy at the path. This replaces ``succeeds``, except during a rolling upgrade.
-    :param is_adopted: whether the blobs on disks may be condemned; see :mod:`callfs.offline.salvage.fencing`. It
-        needs no feature, because it is never set with Raft.
+        vacancy at the path.
+    :param is_adopted: whether the blobs on disks may be condemned; see :mod:`callfs.offline.salvage.fencing`.
+        It is never set with Raft.
     :raises callfs.errors.QuotaExceeded: the file does not fit within a quota.
     :raises callfs.errors.ContentMoved: the blob does not satisfy the policy, or is on a forgotten node.
     :raises callfs.errors.FileAlreadyExists: the path exists. ``details`` describes the existing entry.
@@ -173,9 +134,6 @@ class CreateFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True
     is_adopted: bool = False
 
     needs_space = True
-
-    def required_feature(self) -> Feature:
-        return _feature_of_write(self)
 
     def locks(self) -> tuple[str, ...]:
         return (_with_predecessor(self.path, self.succeeds),)
@@ -223,9 +181,6 @@ class PutFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True, t
 
     needs_space = True
 
-    def required_feature(self) -> Feature:
-        return _feature_of_write(self)
-
     def locks(self) -> tuple[str, ...]:
         return (_with_predecessor(self.path, self.succeeds),)
 
@@ -251,14 +206,6 @@ class CreateDirectory(Command[Written], frozen=True, kw_only=True, tag="create_d
     readers: Intent | msgspec.UnsetType = msgspec.UNSET
 
     needs_space = True
-
-    def required_feature(self) -> Feature:
-        if self.readers is not msgspec.UNSET:
-            return Feature.FORMAT_5
-        if self.is_implicit is not msgspec.UNSET:
-            return Feature.FORMAT_4
-        is_basic = self.mode is msgspec.UNSET and self.preconditions.inside is None
-        return Feature.FORMAT_1 if is_basic else Feature.FORMAT_3
 
     def locks(self) -> tuple[str, ...]:
         return (self.path,)
@@ -308,13 +255,6 @@ class Remove(Command[Removed], frozen=True, kw_only=True, tag="remove"):
     is_scratch: bool | msgspec.UnsetType = msgspec.UNSET
     is_save: bool | msgspec.UnsetType = msgspec.UNSET
 
-    def required_feature(self) -> Feature:
-        if self.preconditions.if_readable:
-            return Feature.FORMAT_6
-        if self.is_save is not msgspec.UNSET or self.preconditions.delivery is not None:
-            return Feature.FORMAT_5
-        return Feature.FORMAT_1 if self.permanent is self.is_scratch is msgspec.UNSET else Feature.FORMAT_3
-
     def locks(self) -> tuple[str, ...]:
         # The permanent removals in a directory all change one trace.
         return (self.path, f"traces in {self.path.rpartition('/')[0]}") if self.permanent is True else (self.path,)
@@ -336,8 +276,6 @@ class TakeApart(Command[Purged], frozen=True, kw_only=True, tag="take_apart"):
 
     garbage_not_before_at: int
     limit: int = 50
-
-    since = Feature.FORMAT_2
 
 
 class AttributeChanges(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -426,22 +364,6 @@ class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="m
     readers: Intent | None = None
     save_began: int | None = None
 
-    def required_feature(self) -> Feature:
-        headers, formats = self.attributes.headers, system_attributes.FORMATS_IN_MOVE
-        return system_attributes.required_feature(headers, formats, self._feature_of_fields())
-
-    def _feature_of_fields(self) -> Feature:
-        if self.preconditions.if_readable:
-            return Feature.FORMAT_6
-        if self.readers is not None or self.save_began is not None or self.preconditions.delivery is not None:
-            return Feature.FORMAT_5
-        if self.destination_inside is not None or self.min_keep:
-            return Feature.FORMAT_4
-        if self.succeeds is not None or self.destination_if_match is not None or self.usage is not None:
-            return Feature.FORMAT_3
-        of_overwrite = Feature.FORMAT_2 if self.overwrite_tree else Feature.FORMAT_1
-        return max(of_overwrite, _feature_of_headers(self.attributes.headers))
-
     def locks(self) -> tuple[str, ...]:
         return (self.source, _with_predecessor(self.destination, None if self.overwrite_tree else self.succeeds))
 
@@ -456,8 +378,7 @@ class WriteLock(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     :param owner: the client's description of itself, as XML.
     :param delivered_by: the ID of the key that took the lock with only ``append``, for a file that it is uploading.
         It is empty for a key in the configuration.
-    :param key_id: the stored key or session that took or last refreshed the lock, which ends with it. Rules before
-        version 6 record none.
+    :param key_id: the stored key or session that took or last refreshed the lock, which ends with it.
     """
 
     token: str
@@ -499,11 +420,6 @@ class LockPath(Command[Locked], frozen=True, kw_only=True, tag="lock_path"):
     owner: str
     delivery: str | msgspec.UnsetType = msgspec.UNSET
 
-    since = Feature.FORMAT_2
-
-    def required_feature(self) -> Feature:
-        return self.since if self.delivery is msgspec.UNSET else Feature.FORMAT_5
-
     def locks(self) -> tuple[str, ...]:
         return (self.path, f"locks of {self.principal.user}")
 
@@ -520,8 +436,6 @@ class RefreshLock(Command[Locked], frozen=True, kw_only=True, tag="refresh_lock"
     path: str
     tokens: tuple[str, ...]
     ends_at: int
-
-    since = Feature.FORMAT_2
 
     def locks(self) -> tuple[str, ...]:
         return (self.path,)
@@ -543,8 +457,6 @@ class UnlockPath(Command[Unlocked], frozen=True, kw_only=True, tag="unlock_path"
     path: str
     token: str
 
-    since = Feature.FORMAT_2
-
     def locks(self) -> tuple[str, ...]:
         return (self.path,)
 
@@ -559,8 +471,6 @@ class NoteCopy(Command[None], frozen=True, kw_only=True, tag="note_copy"):
 
     inode_id: str
     ends_at: int
-
-    since = Feature.FORMAT_2
 
     def locks(self) -> tuple[str, ...]:
         return (f"copy {self.inode_id}",)
@@ -605,9 +515,6 @@ class Relocate(Command[Relocated], omit_defaults=True, frozen=True, kw_only=True
     goal: Goal | None = None
     gone_nodes: tuple[str, ...] = ()
 
-    def required_feature(self) -> Feature:
-        return Feature.FORMAT_3 if self.goal is not None or self.gone_nodes else _feature_of_blob(self.blob)
-
     def locks(self) -> tuple[str, ...]:
         return (f"inode {self.inode_id}", f"replication {self.blob.id}")
 
@@ -645,8 +552,6 @@ class QueueRepair(Command[Purged], frozen=True, kw_only=True, tag="queue_repair"
     damaged: tuple[str, ...]
     by: str
 
-    since = Feature.FORMAT_2
-
     def locks(self) -> tuple[str, ...]:
         return (f"replication {self.blob_id}",)
 
@@ -667,15 +572,6 @@ class IssueLink(Command[Link], frozen=True, kw_only=True, tag="issue_link"):
     more: LinkTerms | msgspec.UnsetType = msgspec.UNSET
 
     needs_space = True
-
-    def required_feature(self) -> Feature:
-        if isinstance(self.more, msgspec.UnsetType):
-            return Feature.FORMAT_1
-        if self.more.omits_private:
-            return Feature.FORMAT_5
-        if self.more.needs_format_4:
-            return Feature.FORMAT_4
-        return Feature.FORMAT_3 if self.more.needs_format_3 else Feature.FORMAT_2
 
     def locks(self) -> tuple[str, ...]:
         return (self.path, _link(self.token_hash))
@@ -710,9 +606,6 @@ class ClaimLink(Command[Link], frozen=True, kw_only=True, tag="claim_link"):
     token_hash: bytes
     claim: Claim
 
-    def required_feature(self) -> Feature:
-        return Feature.FORMAT_3 if isinstance(self.claim.delivery, Delivery) else Feature.FORMAT_2
-
     def locks(self) -> tuple[str, ...]:
         return (_link(self.token_hash),)
 
@@ -731,9 +624,6 @@ class SettleClaim(Command[Link], omit_defaults=True, frozen=True, kw_only=True, 
     used: bool
     delivery: Delivery | None = None
 
-    def required_feature(self) -> Feature:
-        return Feature.FORMAT_2 if self.delivery is None else Feature.FORMAT_3
-
     def locks(self) -> tuple[str, ...]:
         return (_link(self.token_hash),)
 
@@ -748,8 +638,6 @@ class RevokeLink(Command[None], frozen=True, kw_only=True, tag="revoke_link"):
     principal: Principal
     token_hash: bytes
 
-    since = Feature.FORMAT_2
-
     def locks(self) -> tuple[str, ...]:
         return (_link(self.token_hash),)
 
@@ -759,8 +647,6 @@ class RecordLinkPrivacy(Command[None], frozen=True, kw_only=True, tag="record_li
 
     token_hash: bytes
     closed: Closed
-
-    since = Feature.FORMAT_4
 
     def locks(self) -> tuple[str, ...]:
         return (_link(self.token_hash),)
@@ -825,11 +711,6 @@ class RegisterInstance(Command[None], frozen=True, kw_only=True, tag="register_i
     report: NodeReport | msgspec.UnsetType = msgspec.UNSET
     initial_keep: int | msgspec.UnsetType = msgspec.UNSET
 
-    def required_feature(self) -> Feature:
-        return (
-            Feature.FORMAT_1 if self.zone is self.report is self.initial_keep is msgspec.UNSET else Feature.FORMAT_3
-        )
-
     def locks(self) -> tuple[str, ...]:
         # A node that is starting may change the topology, which must not overlap the writes that have read it.
         is_starting = isinstance(self.zone, str) and not (
@@ -847,8 +728,6 @@ class MarkDraining(Command[Purged], frozen=True, kw_only=True, tag="mark_drainin
 
     instance_id: str
     draining: bool
-
-    since = Feature.FORMAT_2
 
     def locks(self) -> tuple[str, ...]:
         return (paths.ROOT,)
@@ -904,9 +783,6 @@ class ImportRecords(Command[None], frozen=True, kw_only=True, tag="import_record
 
     needs_space = True
 
-    def required_feature(self) -> Feature:
-        return max(map(feature_of, self.records), default=Feature.FORMAT_1)
-
 
 class ClearImport(Command[Purged], frozen=True, kw_only=True, tag="clear_import"):
     """
@@ -941,8 +817,6 @@ class Activate(Command[None], frozen=True, kw_only=True, tag="activate"):
     when they are opened.
     """
 
-    since = Feature.FORMAT_3
-
     def locks(self) -> tuple[str, ...]:
         return (paths.ROOT,)
 
@@ -963,8 +837,6 @@ class WriteRecords(Command[None], frozen=True, kw_only=True, tag="write_records"
 
     lock: str
     writes: tuple[SetRecord | DropRecords, ...]
-
-    since = Feature.FORMAT_3
 
     def locks(self) -> tuple[str, ...]:
         return (f"records {self.lock}",)
@@ -994,7 +866,7 @@ class Restore(Command[Restored], omit_defaults=True, frozen=True, kw_only=True, 
     Raises the errors of :class:`callfs.metadata.commands.Move`, and also the following.
 
     :param item: the hidden path of the item.
-    :param path: the former path of the item or entry. From rules version 4, its current path works too.
+    :param path: the former or current path of the item or entry.
     :param destination: where to put it, if not at ``path``.
     :param overwrite: whether to replace an existing file or empty directory, which is then always retained. A
         file that gets one of its own versions keeps its ID, links and locks.
@@ -1014,11 +886,6 @@ class Restore(Command[Restored], omit_defaults=True, frozen=True, kw_only=True, 
     overwrite: bool = False
     usage: Usage | None = None
     if_match: tuple[str, ...] | None = None
-
-    since = Feature.FORMAT_3
-
-    def required_feature(self) -> Feature:
-        return self.since if self.if_match is None else Feature.FORMAT_6
 
     def locks(self) -> tuple[str, ...]:
         return (self.item, self.path, self.destination or self.path)
@@ -1063,13 +930,6 @@ class Purge(Command[Destroyed], omit_defaults=True, frozen=True, kw_only=True, t
     principal: Principal | None = None
     shortage: str | None = None
 
-    since = Feature.FORMAT_3
-
-    def required_feature(self) -> Feature:
-        if self.shortage == BURST:
-            return Feature.FORMAT_6
-        return self.since if self.shortage is None else Feature.FORMAT_4
-
     def locks(self) -> tuple[str, ...]:
         items = tuple(dict.fromkeys(map(item_path, self.paths)))
         return items if self.reason is PurgeReason.EXPIRED else (*items, "traces of purges")
@@ -1080,8 +940,6 @@ class PostponeExpiry(Command[None], frozen=True, kw_only=True, tag="postpone_exp
 
     item: str
     expires_at: int
-
-    since = Feature.FORMAT_3
 
     def locks(self) -> tuple[str, ...]:
         return (self.item,)
@@ -1117,13 +975,6 @@ class SetDirectory(Command[Inode], omit_defaults=True, frozen=True, kw_only=True
     sharing: Sharing | msgspec.UnsetType | None = msgspec.UNSET
     child_quota: dict[str, int | None] = {}
 
-    since = Feature.FORMAT_3
-
-    def required_feature(self) -> Feature:
-        if self.child_quota:
-            return Feature.FORMAT_7
-        return self.since if self.sharing is msgspec.UNSET else Feature.FORMAT_5
-
     def locks(self) -> tuple[str, ...]:
         return (self.path, "hidden directories") if self.history.keep else (self.path,)
 
@@ -1142,8 +993,6 @@ class UpdateGoal(Command[Purged], omit_defaults=True, frozen=True, kw_only=True,
     path: str
     replica: str | None = None
 
-    since = Feature.FORMAT_3
-
     def locks(self) -> tuple[str, ...]:
         return (self.path if self.path.startswith(paths.ROOT) else paths.ROOT,)
 
@@ -1160,8 +1009,6 @@ class MarkDamaged(Command[Purged], omit_defaults=True, frozen=True, kw_only=True
     inode_id: str
     damaged: tuple[str, ...] = ()
     intact: tuple[str, ...] = ()
-
-    since = Feature.FORMAT_3
 
     def locks(self) -> tuple[str, ...]:
         return (f"inode {self.inode_id}",)
@@ -1184,8 +1031,6 @@ class RepairInline(Command[Purged], frozen=True, kw_only=True, tag="repair_inlin
     content: bytes | None
     new_blob_id: str | None = None
 
-    since = Feature.FORMAT_4
-
     def locks(self) -> tuple[str, ...]:
         return (f"inode {self.inode_id}",)
 
@@ -1202,8 +1047,6 @@ class SetEncryption(Command[None], frozen=True, kw_only=True, tag="set_encryptio
     key_number: int
     fingerprint: str = ""
     except_disks: bool = False
-
-    since = Feature.FORMAT_4
 
     def locks(self) -> tuple[str, ...]:
         return (paths.ROOT,)
@@ -1223,8 +1066,6 @@ class ChargeFiles(Command[Purged], frozen=True, kw_only=True, tag="charge_files"
     user: str
     moved_at: int
 
-    since = Feature.FORMAT_4
-
     def locks(self) -> tuple[str, ...]:
         return self.paths
 
@@ -1234,5 +1075,3 @@ class AbandonBlobs(Command[None], frozen=True, kw_only=True, tag="abandon_blobs"
 
     blobs: tuple[BlobRef, ...]
     not_before_at: int
-
-    since = Feature.FORMAT_3

@@ -21,11 +21,8 @@ from typing import Any
 import msgspec
 
 from callfs import paths
-from callfs.crc_digests import is_crc_digest
 from callfs.ids import key_number
-from callfs.metadata import system_attributes
-from callfs.metadata.features import Feature
-from callfs.model import INLINE, MAX_CHECKSUM_BYTES, BlobRef, DamagedShards, Inode, Instance, Link, Replication
+from callfs.model import INLINE, MAX_CHECKSUM_BYTES, BlobRef, Inode, Instance, Link, Replication
 from callfs.runtime.background_hash import BackgroundSha256
 
 FORMAT = "callfs-metadata"
@@ -125,57 +122,6 @@ GROUPS: tuple[type[Any], ...] = (
     ReplicationRecord,
     TableRecord,
 )
-
-_FIELDS_OF_FORMAT_4 = {"key": {"ssh_fingerprint"}, "user": {"second_factor", "invitation"}}
-_FIELDS_OF_FORMAT_5 = {"user": {"display_name"}}
-_FIELDS_OF_FORMAT_6 = {"key": {"is_signing"}}
-
-
-def feature_of(record: Record) -> Feature:
-    """Return the feature that a store needs to import a record."""
-    if isinstance(record, InodeRecord):
-        return _feature_of_inode(record.inode)
-    match record:
-        case TableRecord() if _has_field(record, _FIELDS_OF_FORMAT_6):
-            return Feature.FORMAT_6
-        case TableRecord() if _has_field(record, _FIELDS_OF_FORMAT_5):
-            return Feature.FORMAT_5
-        case TableRecord() if _has_field(record, _FIELDS_OF_FORMAT_4):
-            return Feature.FORMAT_4
-        case TableRecord():
-            return Feature.FORMAT_3
-        case LinkRecord() if record.link.terms.omits_private:
-            return Feature.FORMAT_5
-        case LinkRecord() if record.link.terms.needs_format_4:
-            return Feature.FORMAT_4
-        case LinkRecord() if record.link.more is not msgspec.UNSET:
-            return Feature.FORMAT_3 if record.link.terms.needs_format_3 else Feature.FORMAT_2
-        case ReplicationRecord() if isinstance(record.replication.order.target, DamagedShards):
-            return Feature.FORMAT_2
-    return Feature.FORMAT_1
-
-
-def _has_field(record: TableRecord, fields_by_kind: dict[str, set[str]]) -> bool:
-    fields = fields_by_kind.get(record.key.partition("/")[0])
-    try:
-        return fields is not None and not fields.isdisjoint(msgspec.msgpack.decode(record.value, type=dict))
-    except ValueError:
-        return False  # the record is damaged, which no format changes
-
-
-def _feature_of_inode(inode: Inode) -> Feature:
-    of_fields = _feature_of_fields(inode)
-    return system_attributes.required_feature(inode.headers, system_attributes.FORMATS_IN_INODE, of_fields)
-
-
-def _feature_of_fields(inode: Inode) -> Feature:
-    if inode.blob is not None and is_crc_digest(inode.blob.sha256):
-        return Feature.FORMAT_5
-    if paths.is_hidden(inode.path):
-        return Feature.FORMAT_3
-    if inode.headers is not None:
-        return Feature.FORMAT_3 if system_attributes.has_any(inode.headers) else Feature.FORMAT_2
-    return Feature.FORMAT_1 if inode.blob is None or inode.blob.metadata_bytes is None else Feature.FORMAT_2
 
 
 class Counts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

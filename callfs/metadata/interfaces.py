@@ -10,7 +10,6 @@ from zope.interface import Attribute, Interface
 from callfs.errors import StartupError
 from callfs.metadata.commands import Command
 from callfs.metadata.export_format import Record
-from callfs.metadata.features import Feature
 from callfs.metadata.records import Row
 from callfs.metadata.search import Found, Search
 from callfs.metadata.selections import Selection
@@ -112,18 +111,9 @@ class IMetadataStore(Interface):
     store_id: str = Attribute("The store's random ID, 32 hex digits. Available once the store is open.")
     was_empty: bool = Attribute("Whether :meth:`open` created the store or found only the root in it.")
 
-    version: int = Attribute("The latest command version that all nodes support.")
-
-    rules: int = Attribute("The rules version that commands follow; see :mod:`callfs.metadata.decisions.facts`.")
-
-    enforces_mode: bool = Attribute("Whether ``mode`` restricts access, which it does from rules version 2.")
-
     may_rewind: bool = Attribute(
         "Whether the store is on a database server, whose failover or restore can undo acknowledged commands."
     )
-
-    def supports(feature: Feature) -> bool:
-        """Return whether a feature is available. It is not while the cluster includes nodes that predate it."""
 
     def open(importing: bool = False, expected_id: str | None = None) -> Deferred[None]:
         """

@@ -8,7 +8,6 @@ from typing import Any
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, fail, succeed
 
-from callfs.metadata.features import COMMAND_VERSION, Feature, rules_of
 from callfs.metadata.feed import CHANGES, name_of
 from callfs.metadata.history.items import HIDDEN_DIRECTORIES, HISTORY_PATH
 from callfs.metadata.interfaces import BlobScan, ReplicationBacklog, StoredChain, StoredFile, StoreStatistics
@@ -30,26 +29,10 @@ class StoreReads(ABC):
     ``limit`` last.
 
     :ivar queries: the module or class that holds the query functions.
-    :ivar version: the latest command version that all nodes support.
     """
 
     queries: Any
-    version = COMMAND_VERSION
     may_rewind = False
-
-    @property
-    def rules(self) -> int:
-        """See :class:`callfs.metadata.interfaces.IMetadataStore`."""
-        return rules_of(self.version)
-
-    @property
-    def enforces_mode(self) -> bool:
-        """See :class:`callfs.metadata.interfaces.IMetadataStore`."""
-        return self.version > 1
-
-    def supports(self, feature: Feature) -> bool:
-        """Return whether all nodes support a feature."""
-        return self.version >= feature
 
     @abstractmethod
     def _threaded(self, query: Callable[..., Any], *args: Any, limited: bool = True) -> Deferred[Any]:
@@ -67,7 +50,7 @@ class StoreReads(ABC):
         """Return the inode at a canonical path if it is visible. A truncated path never matches."""
         if path.startswith(ELLIPSIS):
             return succeed(None)
-        if seen_by is None or seen_by.is_admin or not self.enforces_mode:
+        if seen_by is None or seen_by.is_admin:
             return self._inline(self.queries.get, path)
         return self._get_visible(path, seen_by)
 
@@ -81,7 +64,7 @@ class StoreReads(ABC):
 
     def get_with_content(self, path: str, seen_by: Principal | None = None) -> Deferred[StoredFile | None]:
         """Return the inode at a canonical path if it is visible, with its inline content if it has any."""
-        is_restricted = seen_by is not None and not seen_by.is_admin and self.enforces_mode
+        is_restricted = seen_by is not None and not seen_by.is_admin
         return self._inline(self.queries.get_with_content, path, seen_by if is_restricted else None)
 
     def get_content(self, blob_id: str) -> Deferred[bytes | None]:

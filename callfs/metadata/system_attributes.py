@@ -3,18 +3,16 @@ System attributes: entries of ``Inode.headers`` whose names start with a colon.
 
 No header can have such a name, so clients can neither set nor read them as headers.
 
-Each attribute is declared here once, and the sets that other modules use are derived from the declarations. Never
-change or reorder released declarations: Raft nodes replay old commands, and must store the same bytes.
+Each attribute is declared here once, and the sets that other modules use are derived from the declarations. Their
+order decides the stored bytes, which must be equal on all Raft nodes, so change it only together with the format.
 """
 
 import enum
-from collections.abc import Mapping
 from typing import NamedTuple
 
 import msgspec
 
 from callfs.grants import ACCESS_ATTRIBUTE
-from callfs.metadata.features import Feature
 from callfs.model import Inode
 from callfs.publishing import PUBLISHED_ATTRIBUTE
 from callfs.sharing import SHARING_ATTRIBUTE
@@ -48,19 +46,12 @@ class Trait(enum.Enum):
     """The record of an S3 version repeats the attribute, so that a listing need not read the item."""
     DESCRIBES_BYTES = enum.auto()
     """The attribute would be wrong for another blob, so a salvage removes it if the blob may differ."""
-    CHECKED_BY_WRITER = enum.auto()
-    """Commands do not require the attribute's format. The writer omits it until all nodes support that."""
 
 
 class Declaration(NamedTuple):
-    """
-    The rules for a system attribute.
-
-    :param since: the first format that has the attribute.
-    """
+    """The rules for a system attribute."""
 
     scope: Scope
-    since: Feature
     traits: tuple[Trait, ...]
 
 
@@ -68,88 +59,86 @@ DECLARATIONS: dict[str, Declaration] = {}
 """All system attributes, by name."""
 
 
-def _declare(name: str, scope: Scope, since: Feature, *traits: Trait) -> str:
+def _declare(name: str, scope: Scope, *traits: Trait) -> str:
     assert name not in DECLARATIONS, f"the system attribute {name} is declared twice"
-    DECLARATIONS[name] = Declaration(scope, since, traits)
+    DECLARATIONS[name] = Declaration(scope, traits)
     return name
 
 
 # The permission rules define these three names, because they cannot import this package.
-_declare(ACCESS_ATTRIBUTE, Scope.INODE, Feature.FORMAT_3, Trait.KEPT_IN_TRACE)
-_declare(PUBLISHED_ATTRIBUTE, Scope.INODE, Feature.FORMAT_4)
-_declare(SHARING_ATTRIBUTE, Scope.INODE, Feature.FORMAT_5)
+_declare(ACCESS_ATTRIBUTE, Scope.INODE, Trait.KEPT_IN_TRACE)
+_declare(PUBLISHED_ATTRIBUTE, Scope.INODE)
+_declare(SHARING_ATTRIBUTE, Scope.INODE)
 
-LOCKED = _declare(":locked", Scope.INODE, Feature.FORMAT_3, Trait.NEVER_RETAINED, Trait.NOT_ROLLED_BACK)
+LOCKED = _declare(":locked", Scope.INODE, Trait.NEVER_RETAINED, Trait.NOT_ROLLED_BACK)
 """A timestamp by which all locks on the inode have expired. An inode without it has no locks."""
 
-STORED = _declare(":stored", Scope.INODE, Feature.FORMAT_3, Trait.DESCRIBES_BYTES)
-STORAGE_POLICY = _declare(":storage", Scope.INODE, Feature.FORMAT_3)
-TOPOLOGY = _declare(":topology", Scope.INODE, Feature.FORMAT_3)
+STORED = _declare(":stored", Scope.INODE, Trait.DESCRIBES_BYTES)
+STORAGE_POLICY = _declare(":storage", Scope.INODE)
+TOPOLOGY = _declare(":topology", Scope.INODE)
 """The attributes of :mod:`callfs.metadata.storage`, for files, directories and the root respectively."""
 
-ENCRYPTION = _declare(":encryption", Scope.INODE, Feature.FORMAT_4)
+ENCRYPTION = _declare(":encryption", Scope.INODE)
 """The root's keys; see :mod:`callfs.metadata.storage.encryption`."""
-QUOTA = _declare(":quota", Scope.INODE, Feature.FORMAT_3)
-WRITER = _declare(":writer", Scope.INODE, Feature.FORMAT_3)
+QUOTA = _declare(":quota", Scope.INODE)
+WRITER = _declare(":writer", Scope.INODE)
 """The attributes of :mod:`callfs.metadata.quotas`, for directories and files respectively."""
-CHILD_QUOTA = _declare(":quota-of-children", Scope.INODE, Feature.FORMAT_7)
+CHILD_QUOTA = _declare(":quota-of-children", Scope.INODE)
 """The quota of each subdirectory. Its name starts with :data:`QUOTA`, so that the index of policies covers it."""
 
-LINEAGE = _declare(":lineage", Scope.INODE, Feature.FORMAT_4, Trait.KEPT_IN_TRACE, Trait.NOT_ROLLED_BACK)
+LINEAGE = _declare(":lineage", Scope.INODE, Trait.KEPT_IN_TRACE, Trait.NOT_ROLLED_BACK)
 """The former paths and the predecessors of an inode; see :mod:`callfs.metadata.history.lineage`."""
-HISTORY_POLICY = _declare(":history", Scope.INODE, Feature.FORMAT_3)
-RETAINED = _declare(":retained", Scope.INODE, Feature.FORMAT_3, Trait.REMOVED_BY_RESTORE)
-RESTORED = _declare(":restored", Scope.VERSION, Feature.FORMAT_3, Trait.KEPT_IN_TRACE)
+HISTORY_POLICY = _declare(":history", Scope.INODE)
+RETAINED = _declare(":retained", Scope.INODE, Trait.REMOVED_BY_RESTORE)
+RESTORED = _declare(":restored", Scope.VERSION, Trait.KEPT_IN_TRACE)
 """The attributes of :mod:`callfs.metadata.history`, for directories, retained items and restored inodes."""
-EDITS = _declare(":edits", Scope.VERSION, Feature.FORMAT_6, Trait.KEPT_IN_TRACE)
-LAST_MOVE = _declare(":moved", Scope.INODE, Feature.FORMAT_6, Trait.KEPT_IN_TRACE)
-SUPPLANTED = _declare(":supplanted", Scope.VERSION, Feature.FORMAT_6, Trait.KEPT_IN_TRACE, Trait.REMOVED_BY_RESTORE)
-DISCARDED = _declare(":discarded", Scope.VERSION, Feature.FORMAT_6, Trait.REMOVED_BY_RESTORE)
+EDITS = _declare(":edits", Scope.VERSION, Trait.KEPT_IN_TRACE)
+LAST_MOVE = _declare(":moved", Scope.INODE, Trait.KEPT_IN_TRACE)
+SUPPLANTED = _declare(":supplanted", Scope.VERSION, Trait.KEPT_IN_TRACE, Trait.REMOVED_BY_RESTORE)
+DISCARDED = _declare(":discarded", Scope.VERSION, Trait.REMOVED_BY_RESTORE)
 """The attributes of :mod:`callfs.metadata.history.authors`."""
-KEPT_SINCE = _declare(":kept-since", Scope.INODE, Feature.FORMAT_4)
+KEPT_SINCE = _declare(":kept-since", Scope.INODE)
 """The timestamp at which a directory's history was last turned on."""
-WITHDRAWN = _declare(":withdrawn", Scope.INODE, Feature.FORMAT_5)
+WITHDRAWN = _declare(":withdrawn", Scope.INODE)
 """Marks an upload that its author has taken back. While it is private, no link to a directory shows it."""
-READER_PERIODS = _declare(":reader-periods", Scope.INODE, Feature.FORMAT_6)
+READER_PERIODS = _declare(":reader-periods", Scope.INODE)
 """When a directory last admitted each of its readers; see :mod:`callfs.metadata.history.reader_periods`."""
-UNFINISHED = _declare(
-    ":unfinished", Scope.INODE, Feature.FORMAT_5, Trait.RETAINED_ONLY_IN_VERSION, Trait.REMOVED_BY_RESTORE
-)
+UNFINISHED = _declare(":unfinished", Scope.INODE, Trait.RETAINED_ONLY_IN_VERSION, Trait.REMOVED_BY_RESTORE)
 """Marks an item with the content of an unfinished upload. It has the ID of the file to replace, or else its own."""
-RESUMABLE = _declare(":resumable", Scope.INODE, Feature.FORMAT_5)
+RESUMABLE = _declare(":resumable", Scope.INODE)
 """Marks a multipart upload of a tus client; see :mod:`callfs.metadata.buckets.multipart`."""
-UPLOAD = _declare(":upload", Scope.CONTENT, Feature.FORMAT_3)
+UPLOAD = _declare(":upload", Scope.CONTENT)
 """The state of a multipart upload. Its directory is never overwritten or copied, so the scope has no effect."""
-INHERITED_STORAGE = _declare(":inherited", Scope.INODE, Feature.FORMAT_3, Trait.REMOVED_BY_RESTORE)
+INHERITED_STORAGE = _declare(":inherited", Scope.INODE, Trait.REMOVED_BY_RESTORE)
 """The storage policy that a retained item had from its former ancestors, apart from the root."""
 
-VERSION = _declare(":version", Scope.VERSION, Feature.FORMAT_3, Trait.LISTED, Trait.RETAINED_ONLY_IN_VERSION)
-RETENTION = _declare(":retention", Scope.VERSION, Feature.FORMAT_3, Trait.RETAINED_ONLY_IN_VERSION)
+VERSION = _declare(":version", Scope.VERSION, Trait.LISTED, Trait.RETAINED_ONLY_IN_VERSION)
+RETENTION = _declare(":retention", Scope.VERSION, Trait.RETAINED_ONLY_IN_VERSION)
 """The S3 version ID of a file in a versioned bucket, and its object lock."""
-CRC = _declare(":crc", Scope.CONTENT, Feature.FORMAT_5, Trait.CHECKED_BY_WRITER)
+CRC = _declare(":crc", Scope.CONTENT)
 """The checksum for reads of a small file; see :mod:`callfs.storage.content.stored_crc`."""
-ETAG = _declare(":etag", Scope.CONTENT, Feature.FORMAT_3, Trait.DESCRIBES_BYTES, Trait.LISTED)
-CHECKSUM = _declare(":checksum", Scope.CONTENT, Feature.FORMAT_3, Trait.DESCRIBES_BYTES, Trait.LISTED)
-PARTS = _declare(":parts", Scope.CONTENT, Feature.FORMAT_3, Trait.DESCRIBES_BYTES)
-PART_CHECKSUMS = _declare(":part-checksums", Scope.CONTENT, Feature.FORMAT_3, Trait.DESCRIBES_BYTES)
+ETAG = _declare(":etag", Scope.CONTENT, Trait.DESCRIBES_BYTES, Trait.LISTED)
+CHECKSUM = _declare(":checksum", Scope.CONTENT, Trait.DESCRIBES_BYTES, Trait.LISTED)
+PARTS = _declare(":parts", Scope.CONTENT, Trait.DESCRIBES_BYTES)
+PART_CHECKSUMS = _declare(":part-checksums", Scope.CONTENT, Trait.DESCRIBES_BYTES)
 """The attributes of content that was written through the S3 API; see :mod:`callfs.metadata.buckets.objects`."""
-VERSIONING = _declare(":versioning", Scope.INODE, Feature.FORMAT_3)
+VERSIONING = _declare(":versioning", Scope.INODE)
 """The versioning and object lock settings of a bucket; see :mod:`callfs.metadata.buckets.versioning`."""
-IMPLICIT = _declare(":implicit", Scope.INODE, Feature.FORMAT_3)
+IMPLICIT = _declare(":implicit", Scope.INODE)
 """Marks a directory that was created as a missing parent. It is not an S3 key, and S3 deletes prune it."""
-SETTINGS = _declare(":settings", Scope.INODE, Feature.FORMAT_3)
+SETTINGS = _declare(":settings", Scope.INODE)
 """The names of a bucket's setting records, separated by spaces."""
-PUBLIC = _declare(":public", Scope.VERSION, Feature.FORMAT_4)
+PUBLIC = _declare(":public", Scope.VERSION)
 """The ACL ``public-read`` of a file; see :mod:`callfs.metadata.buckets.publishing`."""
-ARRIVED = _declare(":arrived", Scope.INODE, Feature.FORMAT_4)
+ARRIVED = _declare(":arrived", Scope.INODE)
 """Changes whenever a directory moves in a bucket whose objects may have ACLs, which ends those below it."""
-IMPORTED = _declare(":imported", Scope.CONTENT, Feature.FORMAT_3, Trait.DESCRIBES_BYTES)
+IMPORTED = _declare(":imported", Scope.CONTENT, Trait.DESCRIBES_BYTES)
 """The source of imported content; see :func:`callfs.fs.imports.operations.origin_mark`."""
-TAG_PREFIX = _declare(":tag:", Scope.CONTENT, Feature.FORMAT_3)
-METADATA_PREFIX = _declare(":meta:", Scope.CONTENT, Feature.FORMAT_3)
-"""The prefixes of :mod:`callfs.metadata.user_attributes`. A prefix can have no other scope, format or traits."""
+TAG_PREFIX = _declare(":tag:", Scope.CONTENT)
+METADATA_PREFIX = _declare(":meta:", Scope.CONTENT)
+"""The prefixes of :mod:`callfs.metadata.user_attributes`. A prefix can have no other scope or traits."""
 
-RENAMED_FROM = _declare("renamed-from", Scope.CONTENT, Feature.FORMAT_2)
+RENAMED_FROM = _declare("renamed-from", Scope.CONTENT)
 """
 The time and key of the rename that made a file an editor's backup; see :mod:`callfs.metadata.older_saves`.
 
@@ -159,37 +148,10 @@ It predates format 3, so it has no colon.
 _OF_INODE = frozenset(name for name, each in DECLARATIONS.items() if each.scope is not Scope.CONTENT)
 KEPT_BY_OVERWRITE = frozenset(name for name, each in DECLARATIONS.items() if each.scope is Scope.INODE)
 
-Formats = tuple[tuple[str, Feature], ...]
-"""Attributes with their formats. Those up to format 3 are omitted, because :func:`has_any` covers them."""
-
-FORMATS_IN_INODE: Formats = tuple(
-    (name, each.since) for name, each in DECLARATIONS.items() if each.since > Feature.FORMAT_3
-)
-FORMATS_IN_WRITE: Formats = tuple(
-    (name, since)
-    for name, since in FORMATS_IN_INODE
-    if name not in KEPT_BY_OVERWRITE and Trait.CHECKED_BY_WRITER not in DECLARATIONS[name].traits
-)
-FORMATS_IN_MOVE: Formats = tuple((name, since) for name, since in FORMATS_IN_WRITE if name not in _OF_INODE)
-
 
 def names_with(trait: Trait) -> tuple[str, ...]:
     """Return the attributes that have a trait, in the order of their declarations."""
     return tuple(name for name, each in DECLARATIONS.items() if trait in each.traits)
-
-
-def required_feature(headers: Mapping[str, str] | None, formats: Formats, at_least: Feature) -> Feature:
-    """Return the latest of ``at_least`` and the formats of the attributes among the headers."""
-    if headers:
-        for name, since in formats:
-            if name in headers and since > at_least:
-                at_least = since
-    return at_least
-
-
-def has_any(headers: Mapping[str, str] | None) -> bool:
-    """Return whether stored headers include a system attribute."""
-    return headers is not None and any(name.startswith(":") for name in headers)
 
 
 def belongs_to_inode(name: str) -> bool:

@@ -11,7 +11,6 @@ from callfs.jobs.maintenance.fsck_hold import HOLD_KEY, hold_record
 from callfs.metadata.export.copy_store import Import, ImportMismatch
 from callfs.metadata.export.reader import ExportUnreadable
 from callfs.metadata.export_format import Record, TableRecord, Tally, batch_records
-from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore, StoreUnusable
 from callfs.offline.blob_tree import BlobTree
 from callfs.offline.generation import BLOBS, NoBackup
@@ -31,9 +30,9 @@ class NewStore:
         self._environment = environment
         self._retry_command = retry_command
 
-    async def begin(self, again: bool = True, required_feature: Feature = Feature.FORMAT_1) -> None:
+    async def begin(self, again: bool = True) -> None:
         """See :meth:`callfs.metadata.export.copy_store.Import.begin`."""
-        await self._import.begin(again, required_feature)
+        await self._import.begin(again)
 
     async def fill(self, records: Iterable[Record], total: int | None = None) -> None:
         """Import records, and verify them by reading them back. Iterating over them may block."""

@@ -41,7 +41,6 @@ from callfs.locks.local import LocalLocks
 from callfs.metadata.commands import Command
 from callfs.metadata.history.policy import MAX_KEEP
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.metadata.rolling_upgrade import LocalNode, apply_compatibly
 from callfs.metadata.sqlite.store import SqliteStore
 from callfs.model import Inode, Instance, Principal
 from callfs.runtime.clock import NodeClock
@@ -336,15 +335,13 @@ class SteppedStore:
         self._guard = guard
         self.steps = Steps()
         self.walked = 0
-        self.node: LocalNode | None = None
 
     @returns_deferred
     async def apply[T](self, command: Command[T]) -> T:
         """See :meth:`IMetadataStore.apply`."""
         name = type(command).__name__
         await self.steps.pass_by(name)
-        # Like the Raft store, so that a test can imitate a rolling upgrade by setting ``inner.version``.
-        result = await apply_compatibly(self.inner, command, self.node, self._guard(self.inner).apply)
+        result = await self._guard(self.inner).apply(command)
         await self.steps.pass_by(f"applied {name}")
         return result
 

@@ -33,7 +33,6 @@ class PeerClient:
     :param secrets: the values of ``auth.internal_proxy_secret``. Only the first is sent.
     :param policy: the certificate verification policy. See :mod:`callfs.backends.peer.tls`.
     :param connect_seconds: the connection timeout.
-    :param uses_tokens: returns whether all nodes accept the tokens of :mod:`callfs.config.node_token`.
     :param buffer_bytes: returns the size that a transfer's buffers should not exceed at the moment.
     :param is_closed: whether all requests fail from the start.
     """
@@ -45,12 +44,10 @@ class PeerClient:
         secrets: Sequence[Secret],
         policy: IPolicyForHTTPS,
         connect_seconds: float,
-        uses_tokens: Callable[[], bool],
         buffer_bytes: Callable[[], int],
         is_closed: bool = False,
     ) -> None:
         self.buffer_bytes = buffer_bytes
-        self.uses_tokens = uses_tokens
         self._secrets = tuple(secrets)
         self._closed = is_closed
         self._client = HttpClient(
@@ -99,10 +96,7 @@ class PeerClient:
         """Return all headers of a request. Raise ``ClientClosed`` if no request may be sent anymore."""
         if self._closed:
             raise ClientClosed
-        if not to.has_disk and self.uses_tokens():
-            bearer = node_token(self._secrets[0], to.instance_id)
-        else:
-            bearer = self._secrets[0].reveal()
+        bearer = self._secrets[0].reveal() if to.has_disk else node_token(self._secrets[0], to.instance_id)
         path_headers = written_file.headers() if method == "PUT" else {}
         return {**headers, **tracing.headers(), **path_headers, "Authorization": f"Bearer {bearer}"}
 

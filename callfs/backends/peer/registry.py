@@ -156,7 +156,7 @@ class Peers:
         :raises PeerUnavailable: the node is unknown.
         """
         if (configured := self._configured.get(instance_id)) is not None:
-            if instance_id not in self._seen_at and self._context.client.uses_tokens() and self._may_refresh():
+            if instance_id not in self._seen_at and self._may_refresh():
                 await self._refresh_for(instance_id)  # its credentials depend on whether it has a disk
             return configured
         if instance_id in self._endpoints and instance_id not in self._may_have_moved:

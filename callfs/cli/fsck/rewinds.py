@@ -18,7 +18,6 @@ from callfs.fs.changes.epochs import begin_epoch
 from callfs.jobs.bucket.claim import check_second_database
 from callfs.jobs.rewinds.alarm import record_rewind, restore_keys
 from callfs.jobs.rewinds.witness import WitnessFile, WitnessPlace, load_witness, proves_rewind
-from callfs.metadata.commands import WriteRecords
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.server_store import ServerStore
 from callfs.offline.salvage.unclaimed import enabled_key_text
@@ -27,8 +26,7 @@ from callfs.runtime.threads import SynchronousRunner
 
 async def begin_offline_changes(store: IMetadataStore) -> None:
     """Begin an epoch, as a node's start does. A command calls this before it changes files in an existing store."""
-    if store.supports(WriteRecords.since):
-        await begin_epoch(store, wall_clock(), secrets.token_bytes)
+    await begin_epoch(store, wall_clock(), secrets.token_bytes)
 
 
 async def notice_rewind(

@@ -1,9 +1,7 @@
 """``callfs metadata``: exports the metadata of one store and imports it into another."""
 
 import os
-import shutil
 import sys
-import tempfile
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -28,7 +26,6 @@ from callfs.ids import is_blob_id
 from callfs.metadata.export.copy_store import encryption_in, export_metadata
 from callfs.metadata.export.reader import ExportReader
 from callfs.metadata.export_format import Counts, InodeRecord, InstanceRecord, Record, batch_records
-from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.timeline import read_timeline
 from callfs.model import ROOT_INODE_ID
@@ -82,7 +79,7 @@ def export_command(file: str) -> None:
         encryption = await confirm_store(keys, store)
         statistics = await store.statistics()
         total = statistics.files + statistics.directories + statistics.links
-        total += statistics.garbage + statistics.replications
+        total += statistics.garbage
         finder = FileFinder(keys)
         with open_output(file) as stream, TERMINAL.progress("Exporting", total) as advance:
             counts = await export_metadata(
@@ -130,12 +127,7 @@ def import_command(file: str, again: bool) -> None:
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
         with open_input(file) as stream:
-            supports_all = store.supports(Feature.FORMAT_3)
-            if file == STDIO and not supports_all:
-                # Spool the input, because records that the store cannot hold must be detected before the import
-                # starts.
-                stream = await deferToThreadPool(reactor, pool, spool, stream)
-            is_seekable = file != STDIO or not supports_all
+            is_seekable = file != STDIO
             check = partial(_check_node_id, load_configuration(config_path(), warn=False).config)
             prescanned = (
                 await deferToThreadPool(reactor, pool, validate_export, stream, check) if is_seekable else None
@@ -156,7 +148,7 @@ def import_command(file: str, again: bool) -> None:
             if is_seekable:
                 await store.open(importing=True)
             new = NewStore(store, environment, "callfs metadata import --again")
-            await new.begin(again, Feature.FORMAT_1 if prescanned is None else prescanned.required_feature)
+            await new.begin(again)
             total = None if prescanned is None else prescanned.counts.all
             await new.fill(chain(first, chain.from_iterable(batches)), total)
             await new.finish(reader.header.store_id)
@@ -291,15 +283,3 @@ def validate_export(stream: BinaryIO, check: Callable[[Record], None]) -> Export
     deque(map(check, read_records(stream, reader)), 0)
     stream.seek(0)
     return reader
-
-
-def spool(stream: BinaryIO) -> BinaryIO:
-    """
-    Copy a non-seekable stream to an anonymous temporary file, which is deleted on exit. This call blocks.
-
-    :raises OSError: there is not enough free space.
-    """
-    file = tempfile.TemporaryFile()  # noqa: SIM115 -- the caller reads it
-    shutil.copyfileobj(stream, file)
-    file.seek(0)
-    return file

@@ -30,12 +30,10 @@ class StoreShare:
 
     :param connections: the maximum number of connections that the worker may open.
     :param opened: the state that the main process found on opening the store. See the store's class.
-    :param version: the command version that the main process uses.
     """
 
     connections: int
     opened: Any
-    version: int
 
 
 class ConnectionBudget:
@@ -53,7 +51,7 @@ class ConnectionBudget:
 
     def allocate(self, store: IMetadataStore) -> StoreShare:
         """Allocate a share to a new worker."""
-        return StoreShare(self._free.pop(0), getattr(store, "opened", None), store.version)
+        return StoreShare(self._free.pop(0), getattr(store, "opened", None))
 
     def release(self, share: StoreShare) -> None:
         """Release the share of a worker that has exited."""

@@ -115,9 +115,7 @@ class WorkerProcessModel(ProcessModel):
     ) -> IMetadataStore | None:
         """See :class:`ProcessModel`."""
         if uses_database_server(config):
-            store = build_store(config, reactor, pool, metrics, opened=self._shared.opened)
-            store.version = self._shared.version
-            return store
+            return build_store(config, reactor, pool, metrics, opened=self._shared.opened)
         if config.raft_metadata:
             return replicated_store(self._channel, config, reactor, pool, metrics, lookups)
         return SharedSqliteStore(

@@ -8,7 +8,6 @@ from msgspec.structs import replace
 from callfs.errors import BadRequest
 from callfs.fs.accounts.writer import Change, commit, read_account
 from callfs.fs.context import FileContext
-from callfs.metadata.features import Feature, require
 
 MAX_LENGTH = 64
 
@@ -26,11 +25,6 @@ class DisplayNames:
 
     def __init__(self, context: FileContext) -> None:
         self._context = context
-
-    @property
-    def are_available(self) -> bool:
-        """Whether all nodes know display names. An older one would drop them when it changes a user."""
-        return self._context.metadata.supports(Feature.FORMAT_5)
 
     def parse(self, text: str) -> str:
         """
@@ -59,7 +53,6 @@ class DisplayNames:
         # Joiners and some marks are invisible, so words of them would keep a run of spaces from collapsing.
         if any(all(map(_is_modifier, word)) for word in name.split()):
             raise BadRequest("a display name cannot contain a word of only accents or joiners; remove it")
-        require(self._context.metadata, Feature.FORMAT_5, "setting a display name")
         return name
 
     async def set(self, user: str, text: str) -> str:

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from callfs.errors import BadRequest, Conflict, NotFound
 from callfs.fs.accounts.namesakes import inheritance_warning, removal_warning
-from callfs.fs.accounts.writer import Change, Write, commit, read_account, require_support
+from callfs.fs.accounts.writer import Change, Write, commit, read_account
 from callfs.fs.context import FileContext
 from callfs.grants import GROUP
 from callfs.metadata.accounts import GROUPS, MAX_GROUPS, USERS, Group, User, check_name, is_name, is_oidc_group
@@ -36,7 +36,6 @@ class Groups:
     async def members(self) -> dict[str, list[str]]:
         """Return the members of every group, including the identity provider's groups that have any."""
         context = self._context
-        require_support(context)
         groups: dict[str, list[str]] = {each.name: [] async for each in GROUPS.read_all(context.metadata)}
         async for stored in USERS.read_all(context.metadata):
             if context.users.applies(stored.name, stored.value):

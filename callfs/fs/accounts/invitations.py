@@ -12,7 +12,6 @@ from callfs.errors import AuthenticationFailed, Conflict
 from callfs.fs.accounts.writer import Change, commit, read_account
 from callfs.fs.context import FileContext
 from callfs.metadata.accounts import Invitation, User, digest_of
-from callfs.metadata.features import Feature, require
 from callfs.storage.context import MICROSECONDS
 
 INVITATION_SECONDS = 7 * 86_400
@@ -41,8 +40,6 @@ class Invitations:
         :raises Conflict: the user is disabled.
         """
         context = self._context
-        # An older node would drop the invitation from the record.
-        require(context.metadata, Feature.FORMAT_4, "inviting a user")
         issuer_id = None if by is None else await context.users.account_id(by)
         issuer = None if by is None or issuer_id is None else (by, issuer_id)
 

@@ -14,7 +14,7 @@ from callfs.fs.accounts.signing_keys import (
     new_signing_key_id,
     signing_keys_reaching,
 )
-from callfs.fs.accounts.writer import Account, Change, Write, commit, drop, read_account, require_support
+from callfs.fs.accounts.writer import Account, Change, Write, commit, drop, read_account
 from callfs.fs.context import FileContext
 from callfs.metadata.accounts import (
     KEY_ID_PATTERN,
@@ -27,7 +27,6 @@ from callfs.metadata.accounts import (
     digest_of,
     is_session,
 )
-from callfs.metadata.features import Feature, require
 from callfs.metadata.records import DropRecords, Stored
 from callfs.model import Inode, Level, Principal
 from callfs.ssh_keys import SshPublicKey, fingerprint
@@ -81,7 +80,7 @@ def new_key(context: FileContext, name: str, user: User, key_id: str | None = No
         digests=(digest_of(token),),
         created_at=context.credential_time(),
         level=Level.MANAGE,
-        is_unused=not is_session(key_id) and context.metadata.supports(Feature.FORMAT_6),
+        is_unused=not is_session(key_id),
     )
     return NewKey(key_id, key, token)
 
@@ -127,10 +126,7 @@ class Keys:
         :raises Conflict: the user has too many keys, or already has this public key.
         """
         if ssh is not None:
-            require(self._context.metadata, Feature.FORMAT_4, "registering an SSH key")
             label = label or ssh.comment[:MAX_LABEL_LENGTH]
-        if signing_master is not None:
-            require(self._context.metadata, Feature.FORMAT_6, "creating a signing key")
 
         async def plan() -> Change[NewKey]:
             account = await read_account(self._context, name)
@@ -221,7 +217,6 @@ class Keys:
         :param owner: if given, the keys of other users are treated as unknown.
         :raises NotFound: the key does not exist.
         """
-        require_support(self._context)
         kind = SESSIONS if is_session(key_id) else KEYS
 
         async def plan() -> Change[None]:

@@ -15,7 +15,6 @@ from callfs.fs.context import FileContext
 from callfs.fs.users import MAX_CACHED
 from callfs.metadata.accounts import KEYS, is_session
 from callfs.metadata.commands import WriteRecords
-from callfs.metadata.features import Feature
 from callfs.model import Principal
 from callfs.storage.context import MICROSECONDS
 
@@ -37,8 +36,6 @@ class LastUse:
         key_id = principal.key_id
         if key_id is None or self._seconds() < self._due_seconds.get(key_id, -math.inf) or is_session(key_id):
             return
-        if not self._context.metadata.supports(Feature.FORMAT_6):
-            return  # the time would omit the requests to older nodes
         if len(self._due_seconds) >= MAX_CACHED:
             self._due_seconds.clear()
         self._due_seconds[key_id] = self._seconds() + RETRY_SECONDS

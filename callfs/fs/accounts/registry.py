@@ -24,7 +24,6 @@ from callfs.fs.accounts.writer import (
     commit,
     no_such_user,
     read_account,
-    require_support,
 )
 from callfs.fs.context import FileContext
 from callfs.fs.history_allowance import grace_writes
@@ -34,7 +33,6 @@ from callfs.grants import USER
 from callfs.metadata.accounts import IDENTITIES, KEYS, REMOVED_USERS, USERS, Identity, User, check_name, is_name
 from callfs.metadata.decisions.namespace.grants import SHARED
 from callfs.metadata.decisions.tree import lock_records
-from callfs.metadata.features import Feature
 from callfs.metadata.quotas import NOTHING, user_account
 from callfs.metadata.records import SEPARATOR, Stored
 from callfs.runtime.deferreds import returns_deferred
@@ -115,7 +113,6 @@ class Accounts:
 
     async def find(self, identity: Identity) -> str | None:
         """Return the name of the user who has this identity."""
-        require_support(self._context)
         stored = await IDENTITIES.read(self._context.metadata, identity.record_name)
         return None if stored is None else stored.value
 
@@ -154,7 +151,6 @@ class Accounts:
             writes = (*account.replace(user), *(KEYS.create(each, new.key) for each in user.keys))
             return Change((user, new.token if with_key else None), writes, invalidates=old is not None)
 
-        require_support(context)
         inherited = await inheritance_warning(context, USER + name)
         user, token = await commit(context, plan)
         home, problem = await create_home(context, name)
@@ -223,8 +219,6 @@ class Accounts:
         :param names: the users, or ``None`` for those whose record this node created and no longer accepts.
         """
         context = self._context
-        if not context.metadata.supports(Feature.FORMAT_3):
-            return
         try:
             if names is None:
                 names = [

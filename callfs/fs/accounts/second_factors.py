@@ -15,7 +15,6 @@ from callfs.fs.accounts import codes
 from callfs.fs.accounts.writer import Change, commit, read_account
 from callfs.fs.context import FileContext
 from callfs.metadata.accounts import SecondFactor, User
-from callfs.metadata.features import Feature, require
 from callfs.storage.context import MICROSECONDS
 
 FREE_FAILURES = 5
@@ -124,8 +123,6 @@ class SecondFactors:
         return True, replace(factor, last_step=step, failures=0, sealed_secret=self._seal(user, secret))
 
     def _check_can_enable(self, user: User) -> None:
-        # An older node would accept the password alone, and drop the factor from the record.
-        require(self._context.metadata, Feature.FORMAT_4, "setting up a second factor")
         if user.password is None:
             raise Conflict("a second factor protects a password; set a password first")
         if user.second_factor is not None:

@@ -33,7 +33,6 @@ from callfs.metadata.accounts import (
     is_session,
 )
 from callfs.metadata.commands import WriteRecords
-from callfs.metadata.features import Feature, require
 from callfs.metadata.records import DropRecords, RecordKind, SetRecord, key_range
 from callfs.model import INTERNAL_USER, Principal
 from callfs.runtime.recovering import recovering
@@ -101,11 +100,6 @@ def drop[R](kind: RecordKind[R], name: str) -> DropRecords:
     return DropRecords(*key_range(kind.prefix + name))
 
 
-def require_support(context: FileContext) -> None:
-    """Raise :class:`ServiceUnavailable` while a Raft cluster is being upgraded."""
-    require(context.metadata, Feature.FORMAT_3, "managing users, groups and keys")
-
-
 def blank_user(context: FileContext, name: str) -> User:
     """Return a new record without any settings."""
     configured_on = None if context.users.configured(name) is None else context.settings.instance_id
@@ -119,7 +113,6 @@ async def read_account(context: FileContext, name: str) -> Account:
     :raises NotFound: the user does not exist.
     :raises Conflict: the name belongs both to a stored user and to a user in the configuration.
     """
-    require_support(context)
     stored = await USERS.read(context.metadata, name) if is_name(name) else None
     if stored is not None and context.users.applies(name, stored.value):
         return Account(name, stored.value, stored.data, context.now())
@@ -174,7 +167,7 @@ def _ended_records(writes: Sequence[Write]) -> set[str]:
 async def _keep_labels(context: FileContext, writes: Sequence[Write]) -> Sequence[Write]:
     """Return the writes that let the history name the keys and sessions that a change deletes."""
     kept: list[Write] = []
-    for write in writes if context.metadata.supports(Feature.FORMAT_6) else ():
+    for write in writes:
         for kind in (KEYS, SESSIONS):
             if isinstance(write, DropRecords) and write.start.startswith(kind.prefix):
                 for each in kind.decode(await context.metadata.records(write.start, write.end)):
@@ -196,7 +189,6 @@ async def commit[R](context: FileContext, plan: Callable[[], Awaitable[Change[R]
     :param settle: whether to return only once the change is in effect in every process. A change without writes
         waits too, because it may repeat one whose response was lost.
     """
-    require_support(context)
     for _ in range(_MAX_ATTEMPTS):
         change = await plan()
         writes = tuple(change.writes)

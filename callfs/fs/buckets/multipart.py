@@ -43,7 +43,6 @@ from callfs.metadata.buckets.multipart import (
 from callfs.metadata.buckets.publishing import acl_request
 from callfs.metadata.history.items import UPLOADS, retained_of, upload_name
 from callfs.metadata.records import SEPARATOR, prefix_range, truncated
-from callfs.metadata.rolling_upgrade import require_part_mode
 from callfs.metadata.system_attributes import PUBLIC
 from callfs.model import Inode, Preconditions, Principal
 from callfs.permissions import OTHERS_MAY_READ, Access, check_scope
@@ -148,7 +147,6 @@ class MultipartUploads:
         expiry_seconds: float,
     ) -> Inode:
         """Add or replace a part. See :class:`PutPart`."""
-        require_part_mode(self._context.metadata, spec.mode)
         path = paths.join(upload.item.path, part_name(number))
         if upload.state.must_encrypt:
             spec = replace(spec, must_encrypt=True)

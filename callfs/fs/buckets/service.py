@@ -39,7 +39,6 @@ from callfs.metadata.buckets.directories import (
 from callfs.metadata.buckets.objects import bucket_of
 from callfs.metadata.buckets.settings import BUCKET_SETTINGS, SetBucketSetting, record_name, setting_names
 from callfs.metadata.decisions.buckets.directories import is_prunable
-from callfs.metadata.features import Feature, require
 from callfs.model import NO_PRECONDITIONS, Inode, Level, Preconditions, Principal
 from callfs.permissions import Access, check_scope, may_read_entry
 from callfs.runtime.deferreds import gather_all
@@ -71,10 +70,6 @@ class Buckets:
     def context(self) -> FileContext:
         """The dependencies, for the jobs that maintain buckets."""
         return self._context
-
-    def check_available(self) -> None:
-        """Raise :class:`callfs.errors.ServiceUnavailable` during a rolling upgrade."""
-        require(self._context.metadata, Feature.FORMAT_3, "the S3 API")
 
     def in_background[T](self, work: Coroutine[Deferred[Any], Any, T]) -> Deferred[T]:
         """Start work that continues if its caller is canceled, and that a shutdown waits for."""

@@ -15,7 +15,6 @@ from callfs.fs.changes.tail import Tail
 from callfs.fs.changes.view import Event, View
 from callfs.fs.feed_entries import BATCH_ENTRIES, Cursor, cursor_of, feed_id, is_trimmed, latest_cursor, read_after
 from callfs.metadata.accounts import USERS
-from callfs.metadata.features import Feature, require
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Principal
 from callfs.permissions import is_in_scope
@@ -56,7 +55,6 @@ class ChangeFeed:
 
         :raises PermissionDenied: the principal may not list the deepest existing directory of the path.
         """
-        require(self._metadata, Feature.FORMAT_3, "the change feed")
         cursor = await latest_cursor(self._metadata)
         may_list = is_in_scope(principal, path) and await self._view(principal, path, cursor).may_list(path)
         if not may_list and not await is_waypoint(self._metadata, principal, path):
@@ -77,7 +75,7 @@ class ChangeFeed:
 
     async def epoch(self) -> str | None:
         """Return the ID of the current epoch, or ``None`` while some node would not understand it in a cursor."""
-        return await current_epoch(self._metadata) if self._metadata.supports(Feature.FORMAT_6) else None
+        return await current_epoch(self._metadata)
 
     async def check_epoch(self, epoch_id: str, cursor: Cursor) -> None:
         """See :func:`callfs.fs.changes.epochs.check_epoch`."""
@@ -101,7 +99,6 @@ class ChangeFeed:
 
         :raises callfs.errors.CursorExpired: the feed does not have the cursor's entry.
         """
-        require(self._metadata, Feature.FORMAT_3, "the change feed")
         view, events = self._view(principal, path, cursor), list[Event]()
         # Start small, so that a reader with a low limit does not fetch a whole batch for every page.
         examined, batch = 0, min(BATCH_ENTRIES, limit + 100)

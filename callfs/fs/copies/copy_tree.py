@@ -37,7 +37,6 @@ from callfs.fs.copies.progress import Progress
 from callfs.fs.copies.unfinished import CopyDirectory, UnfinishedCopies
 from callfs.fs.types import MoveRequest
 from callfs.fs.write.spec import WriteSpec
-from callfs.fs.write.vacated import as_save
 from callfs.metadata.commands import AttributeChanges, Written
 from callfs.metadata.decisions.history.protection import check_not_versioned
 from callfs.metadata.decisions.namespace.readers import Predecessor, Readers, Relation, decide_readers
@@ -332,7 +331,7 @@ class TreeCopier:
         else:
             spec = WriteSpec(create_only=True, preconditions=conditions)
             if self._options.is_save and path == self._destination:
-                spec = await as_save(self._context, principal, path, spec)
+                spec = replace(spec, save_began=self._context.now())
             copy = (await original.write(principal, path, spec, is_covered)).inode
             self._options.progress.add_file(copy)
         return copy

@@ -45,13 +45,13 @@ class LiveEntry(msgspec.Struct, frozen=True):
             assert isinstance(inode, Inode)
             if inode.path == self.path:
                 continue
-            if inode.is_directory and not self._is_readable(principal, inode):
+            if inode.is_directory and not may_read_entry(principal, inode):
                 yield replace(self, inode=as_waypoint(inode))  # its properties must not be copied
             else:
                 yield replace(self, inode=inode)
 
     async def check(self, principal: Principal) -> None:
-        if not self._is_readable(principal, self.inode):
+        if not may_read_entry(principal, self.inode):
             may_enter = self.enters_waypoints and self.inode.is_directory
             if not (may_enter and await is_waypoint(self.context.metadata, principal, self.path)):
                 raise PermissionDenied(f"{principal.user} is not allowed to read {self.path}")
@@ -67,9 +67,6 @@ class LiveEntry(msgspec.Struct, frozen=True):
     async def is_deleted(self) -> bool:
         current = await self.context.metadata.get_by_id(self.inode.id)
         return current is None or paths.is_hidden(current.path)
-
-    def _is_readable(self, principal: Principal, inode: Inode) -> bool:
-        return may_read_entry(principal, inode) or not self.context.metadata.enforces_mode
 
     def _readers(self, is_covered: bool) -> CopyReaders:
         return CopyReaders.of(self.path, Intent.KEEP) if is_covered else self.readers

@@ -20,7 +20,6 @@ from callfs.metadata.buckets.versioning import (
     versioning_of,
 )
 from callfs.metadata.decisions.tree.write_locks import locked_error
-from callfs.metadata.features import Feature, require
 from callfs.metadata.history.access import access_to_item
 from callfs.metadata.history.items import Kind, index_name
 from callfs.metadata.history.lineage import ARRIVALS, known_paths
@@ -74,7 +73,6 @@ async def _check_may_erase(context: FileContext, principal: Principal, path: str
 
     :return: the access to that entry.
     """
-    require(context.metadata, Feature.FORMAT_7, "erasing a path")
     if path == paths.ROOT:
         raise BadRequest("the root can't be erased")
     access, foreign = Access.along(principal, await context.metadata.get_chain(path)), 0

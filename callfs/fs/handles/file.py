@@ -23,7 +23,6 @@ from callfs.fs.access import access_to
 from callfs.fs.deliveries import Step
 from callfs.fs.handles.context import Entry, SessionContext
 from callfs.fs.handles.reservations import NameReservation
-from callfs.fs.handles.restarts import check_not_resuming
 from callfs.fs.handles.resuming import (
     RESUMABLE_BYTES,
     Interrupted,
@@ -43,7 +42,6 @@ from callfs.fs.write.spec import CHECKSUMS_HEADER, WriteSpec
 from callfs.metadata import user_attributes
 from callfs.metadata.commands import AttributeChanges, Written
 from callfs.metadata.decisions.tree.deliveries import stamp_of
-from callfs.metadata.features import Feature
 from callfs.metadata.system_attributes import RENAMED_FROM
 from callfs.model import FILE_MODE, Inode, Preconditions
 from callfs.permissions import OTHERS_MAY_READ
@@ -198,10 +196,9 @@ class File:
     async def reserve_name(self) -> None:
         """Exclude other exclusive opens until this new file is published, removed or released."""
         context = self._state.context
-        if context.metadata.supports(Feature.FORMAT_6):
-            reservation = NameReservation(context, self._state.principal.key_id, self.path, self.parent_id)
-            await reservation.acquire()
-            self._reservation = reservation
+        reservation = NameReservation(context, self._state.principal.key_id, self.path, self.parent_id)
+        await reservation.acquire()
+        self._reservation = reservation
 
     async def free_name(self) -> None:
         """End the reservation, if there is one."""
@@ -311,8 +308,6 @@ class File:
         elif self.inode.size and not self.is_dirty and (offset or appends):
             if (appends or offset >= self.size) and upload.mark and upload.mark.value.applies_to(self.inode):
                 raise cannot_continue(self.path)  # a late resume takes the old size for its progress
-            check = partial(check_not_resuming, state.context, state.principal.user, self.inode)
-            await despite_outage(state.context, check)
             if offset > self.size:
                 check = partial(check_nothing_missing, state.context, state.principal.user, self.inode)
                 await despite_outage(state.context, check)

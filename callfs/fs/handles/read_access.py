@@ -35,7 +35,7 @@ class ReadAccess:
         except MetadataUnavailable:
             self._suspended_until = self._seconds() + _OUTAGE_SECONDS
             return
-        access = Access.along(self._state.principal, chain, self._state.context.metadata.enforces_mode)
+        access = Access.along(self._state.principal, chain)
         if not access.level_at(chain[-1].path):
             raise PermissionDenied(f"you are no longer allowed to read {self._file.path}")
         self._checked_at = now

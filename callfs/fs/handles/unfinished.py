@@ -13,7 +13,6 @@ from callfs.fs.handles.upload import Upload
 from callfs.fs.handles.write import KEEP_RETRY_SECONDS, HandlePublisher, Stream, despite_outage, store_staged
 from callfs.fs.write.spec import WriteSpec
 from callfs.metadata.commands import Written
-from callfs.metadata.features import Feature, require
 from callfs.metadata.history.items import retained_of
 from callfs.metadata.upload_marks import mark_name
 from callfs.model import FILE_MODE, MAX_INLINE_BYTES, Inode, Preconditions
@@ -97,7 +96,6 @@ class Unfinished:
 
     async def _store(self) -> Written:
         context, staged, upload = self.state.context, self.staged, self.upload
-        require(context.metadata, Feature.FORMAT_5, "keeping an unfinished upload")
         if self.stream is not None and (written := await self.stream.keep(self.path, self._spec(), self.target)):
             return written
         # Neither the rest of a file that was being overwritten nor preallocated space is the client's content.

@@ -8,11 +8,9 @@ from msgspec.structs import replace
 
 from callfs.errors import CallFSError, Conflict
 from callfs.fs.handles.context import SessionContext
-from callfs.fs.handles.restarts import note_replacement
 from callfs.fs.handles.resuming import Interrupted, Mark, cannot_continue, delete_mark, start_digest
 from callfs.fs.handles.write import RETRY_SECONDS, despite_outage
 from callfs.metadata.commands import AddRecords, Purge, PurgeReason, WriteRecords
-from callfs.metadata.features import Feature
 from callfs.metadata.records import DropRecords, Stored, key_range
 from callfs.metadata.upload_marks import UPLOAD_MARKS, UploadMark, content_stamp, mark_name
 from callfs.model import Inode
@@ -66,15 +64,12 @@ class Upload:
                 await despite_outage(context, partial(context.metadata.apply, command))
                 self.mark = None
             return
-        if not context.metadata.supports(Feature.FORMAT_5):
-            await note_replacement(context, self._state.principal.user, target)
-        if context.metadata.supports(Feature.FORMAT_3):
-            await self._put_mark(path, self._new_mark(target, target.mode))
+        await self._put_mark(path, self._new_mark(target, target.mode))
 
     async def mark_large(self, path: str, target: Inode | None, mode: int) -> None:
         """Mark a new file that has become worth resuming, so that a later upload to its path can supersede it."""
         is_needed = self.is_whole and not self._is_marked and self.mark is None
-        if is_needed and self._state.context.metadata.supports(Feature.FORMAT_5):
+        if is_needed:
             with suppress(CallFSError):  # no old content is at stake, so the upload need not wait or fail
                 await self._put_mark(path, self._new_mark(target, mode), seconds=0)
 

@@ -193,7 +193,7 @@ class AccessReport:
         :param planned: the inodes that would lead to the entry.
         :param succeeds: the ID of the file whose links would pass to the entry.
         """
-        is_blocked = self._context.metadata.rules >= 5 and blocking_flag(planned[:-1])
+        is_blocked = blocking_flag(planned[:-1])
         for former in ways:
             top = len(former.chain) - former.relative.count("/") - 1
             tree = [planned[-1], *_moved(former.chain[top + 1 :], former.chain[top].path, planned[-1].path)]

@@ -50,7 +50,7 @@ class Restoring:
         """Restore an item to a destination, or else to the path under which it was found."""
         if destination is None:
             live = await self._context.metadata.get_chain(item.path)
-            follows = item.path != item.place.path and self._context.metadata.rules >= 4
+            follows = item.path != item.place.path
             if follows and not self._may_return(item, live):
                 item = item.at(item.place.path)
                 live = await self._context.metadata.get_chain(item.path)

@@ -604,9 +604,7 @@ class Rollback:
         if live is None or item.access is None:
             return None
         existing = Access.along(self._principal, (*ancestors, live))
-        return (
-            live.id if file_to_succeed(self._context.metadata.rules, item.access, item.retained, existing) else None
-        )
+        return live.id if file_to_succeed(item.access, item.retained, existing) else None
 
     async def _restore(self, item: FoundItem, live: Inode | None) -> bool:
         """Restore an item as a whole. Return false for a directory whose entries must return one by one."""
@@ -625,7 +623,7 @@ class Rollback:
             if live is not None:
                 check_stays_shared(self._principal, item.inode, (*item.place.slot[:-1], live))
             if live and item.place.file and item.place.file[-1].id == live.id != item.retained.file_id:
-                with_owner_of_document(metadata.rules, item.inode, item.place.file)  # only for its refusal
+                with_owner_of_document(item.inode, item.place.file)  # only for its refusal
             return not (is_directory and await has_versions_below(metadata, item.path))
         if has_left:
             check_stays_private(item, await metadata.get_chain(item.path))

@@ -31,7 +31,6 @@ from callfs.fs.links.shared import SharedLinks
 from callfs.fs.read import open_with_retry
 from callfs.fs.types import OpenFile
 from callfs.metadata.commands import Purge, PurgeReason
-from callfs.metadata.features import Feature, require
 from callfs.metadata.history.access import access_to_item
 from callfs.metadata.history.authors import Actor
 from callfs.metadata.history.items import HISTORY_KINDS, Kind, unfinished_path
@@ -388,8 +387,6 @@ class History:
         context, request = self._context, f"rollback {to} {dry_run} {renames} {path}"
         reader, report = self._reader(principal, path), await self._access_report(principal, to)
         rollback = Rollback(context, principal, reader, report, path, to, dry_run, renames)
-        if renames:
-            require(context.metadata, Feature.FORMAT_4, "undoing renames")
         after = self._cursors.decode(request, cursor)
         await rollback.follow_renames()
         warnings = [] if after else await rollback.check()
@@ -418,7 +415,6 @@ class History:
         :raises callfs.errors.NotFound: the user or key is unknown.
         """
         context, path = self._context, principal.scope if path == paths.ROOT else path
-        require(context.metadata, Feature.FORMAT_6, "rolling back one user or key")
         reader, report = self._reader(principal, path), await self._access_report(principal, to)
         selection = await select(context, user, key_id, to)
         request = f"limited {to} {dry_run} {trash_new} {selection.user} {key_id} {path}"
@@ -500,7 +496,6 @@ class History:
         return StrandedSearch(self._context.metadata, principal, self._context.now())
 
     def _check(self, principal: Principal, path: str) -> None:
-        require(self._context.metadata, Feature.FORMAT_3, "the history")
         check_scope(principal, path)
         if principal.level < Level.WRITE:
             raise PermissionDenied(f"this key allows only {principal.level.label}, and the history needs write")

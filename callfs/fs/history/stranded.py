@@ -81,7 +81,7 @@ class StrandedFiles:
 
     def __init__(self, metadata: IMetadataStore, principal: Principal, now: int) -> None:
         self.reader = ItemReader(metadata, principal, now, yields_hidden=True)
-        self.are_possible = metadata.rules >= 6 and principal.level >= Level.WRITE and not principal.is_admin
+        self.are_possible = principal.level >= Level.WRITE and not principal.is_admin
         self._metadata = metadata
         self._principal = principal
         self._facts = Prefetched(metadata)

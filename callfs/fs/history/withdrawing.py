@@ -7,7 +7,6 @@ from callfs.fs.context import FileContext
 from callfs.fs.history_items import Item, ItemReader
 from callfs.metadata.commands import RevokeLink
 from callfs.metadata.decisions.namespace.retained_access import Withdraw, belongs_only_to
-from callfs.metadata.features import Feature
 from callfs.metadata.history.items import Kind
 from callfs.metadata.history.lineage import lineage_of
 from callfs.model import ROOT_USER, Level, Link, Principal
@@ -22,7 +21,7 @@ async def withdraw(context: FileContext, principal: Principal, item: Item) -> bo
     The principal's links to it end, because any member could otherwise revive them with a restore.
     """
     metadata, user = context.metadata, principal.user
-    if item.retained.kind is Kind.OVERWRITTEN or not metadata.supports(Feature.FORMAT_5):
+    if item.retained.kind is Kind.OVERWRITTEN:
         return False
     found = await ItemReader(metadata, principal, context.now()).at_hidden_path(item.hidden_path)
     if found is None or found.access is None or found.access.now.by_grants >= Level.MANAGE:

@@ -34,7 +34,6 @@ from callfs.fs.write.spec import ExpectedDigest, Source, WriteSpec
 from callfs.metadata.buckets.directories import PutDirectoryMarker
 from callfs.metadata.buckets.objects import is_implicit
 from callfs.metadata.commands import AttributeChanges
-from callfs.metadata.features import Feature, require
 from callfs.metadata.system_attributes import IMPORTED, of_content
 from callfs.metadata.user_attributes import with_changes
 from callfs.model import NO_PRECONDITIONS, ROOT_USER, Inode, Preconditions, Principal
@@ -118,7 +117,6 @@ class Imports:
         return self._staged
 
     def _check(self, targets: Sequence[str]) -> None:
-        require(self._context.metadata, Feature.FORMAT_3, "importing")
         if any(paths.canonical(path) != path for path in targets):
             raise InvalidPath("the paths of an import must be canonical")
 

@@ -56,7 +56,7 @@ async def has_become_private(context: FileContext, creator: Principal, link: Lin
 
     A link to something that was private already is deliberate. Other creators lose their own access instead.
     """
-    if not (creator.is_admin or creator.is_limited_admin) or not context.metadata.enforces_mode:
+    if not (creator.is_admin or creator.is_limited_admin):
         return False
     return is_newly_private(creator, link, await _chain_to(context, target))
 
@@ -137,7 +137,7 @@ async def as_seen_by(
 ) -> Inode | None:
     """Return the inode with its current path, or ``None`` if the principal lacks ``level`` on it."""
     found: Inode | None = inode
-    if principal.is_admin or not context.metadata.enforces_mode:
+    if principal.is_admin:
         return inode
     for _ in range(MAX_LOOKUP_ATTEMPTS):
         if found is None or not is_reachable(found.path):

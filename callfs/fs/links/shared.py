@@ -8,7 +8,7 @@ import msgspec
 from twisted.logger import Logger
 
 from callfs import paths
-from callfs.errors import CallFSError, LinkNotFound, LinkUsed, PermissionDenied, ServiceUnavailable
+from callfs.errors import CallFSError, LinkNotFound, LinkUsed, PermissionDenied
 from callfs.fs.context import FileContext
 from callfs.fs.history_items import ItemReader
 from callfs.fs.history_shortlist import Shortlists
@@ -22,7 +22,6 @@ from callfs.fs.subtree_ids import FEW_LOOKUPS, ids_within, whole_history
 from callfs.fs.types import FoundLink, IssuedLink, OpenFile
 from callfs.metadata.commands import RecordLinkPrivacy, RevokeLink
 from callfs.metadata.decisions.link_uses import is_overbooked
-from callfs.metadata.features import Feature, require
 from callfs.metadata.history.items import original_path
 from callfs.metadata.interfaces import ANY_CREATOR
 from callfs.model import (
@@ -44,13 +43,11 @@ from callfs.runtime.fair_queue import FairQueue
 from callfs.runtime.in_flight import map_in_order
 from callfs.runtime.ipc import Procedure
 from callfs.runtime.queued_jobs import QueuedJobs
-from callfs.storage.context import microseconds
 from callfs.storage.placement.rules import backend_type
 
 PAGE_SIZE = 1000
 _WALK_FACTOR = 8
 _NO_SUCH_ID = "you have no link with this ID"
-_UPGRADE_REQUIRED = "this feature is unavailable until all nodes run the same version of CallFS"
 
 _log = Logger()
 
@@ -94,16 +91,6 @@ class SharedLinks:
         sorting = FairQueue(context.queues, "link_listings", "capacity for sorting listings", 1)
         self._sorting = QueuedJobs(sorting, context.jobs, context.background)
 
-    @property
-    def counts_uses(self) -> bool:
-        """Whether uses can be claimed. They cannot while the cluster includes nodes of an older version."""
-        return self._context.metadata.supports(Feature.FORMAT_2)
-
-    @property
-    def accepts_chunks(self) -> bool:
-        """Whether all nodes understand the records of :meth:`single_write`."""
-        return self._context.metadata.supports(Feature.FORMAT_3)
-
     def single_write(self, found: FoundLink, upload: str) -> SingleWrite:
         """Return the write that ends an upload in chunks."""
         return SingleWrite(self._context, found, upload)
@@ -129,10 +116,6 @@ class SharedLinks:
         """
         context = self._context
         self.lifetime.check(expiry_seconds)
-        if terms.omits_private:
-            require(context.metadata, Feature.FORMAT_5, "creating a link that omits private entries")
-        if is_lasting(terms, microseconds(expiry_seconds)):
-            require(context.metadata, Feature.FORMAT_3, "creating a link for more than a day or for unlimited uses")
         if password is not None:
             salt = passwords.new_salt(context.token_bytes)
             password_hash = await self._hashing.run(passwords.hash_password, password, salt)
@@ -350,8 +333,6 @@ class SharedLinks:
         :return: whether all links were checked. None are while the cluster includes nodes of an older version.
         """
         context = self._context
-        if not context.metadata.supports(Feature.FORMAT_4):
-            return False
         async for link in self._stored(ANY_CREATOR):
             if should_stop():
                 return False
@@ -396,8 +377,6 @@ class SharedLinks:
         :raises callfs.errors.LinkNotFound: the user has no link with this ID.
         :raises callfs.errors.PermissionDenied: the link is beyond the limits of the principal's key.
         """
-        if not self.counts_uses:
-            raise ServiceUnavailable(_UPGRADE_REQUIRED, 60.0)
         link = await self._context.metadata.get_link(_token_hash_of(link_id))
         if principal.is_limited:
             is_own = link is not None and link.created_by == principal.user

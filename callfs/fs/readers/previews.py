@@ -29,7 +29,6 @@ from callfs.metadata.decisions.namespace.readers import Predecessor, Readers, Re
 from callfs.metadata.decisions.namespace.replacing import succession_of_move
 from callfs.metadata.decisions.tree.lookup import PathLookup, resolve_path
 from callfs.metadata.decisions.tree.publishing import after_move
-from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import DIRECTORY_MODE, Inode, Level, Link, LinkKind, Principal
 from callfs.permissions import Access
 from callfs.sharing import Intent, closed, intent_of_copy, is_private
@@ -79,14 +78,6 @@ class _State:
     @property
     def own_links(self) -> list[ListedLink]:
         return [each for each in self.links if each.link.inode_id == self.chain[-1].id]
-
-
-class _PathFacts(Prefetched):
-    """The facts that resolving a path needs."""
-
-    def __init__(self, metadata: IMetadataStore) -> None:
-        super().__init__(metadata)
-        self.enforces_mode = metadata.enforces_mode
 
 
 class Previews:
@@ -143,7 +134,7 @@ class Previews:
             readers=request.readers or Intent.KEEP,
         )
         readers = succession_of_move(
-            command, access.inode, lookup, cast(Facts, _PathFacts(context.metadata))
+            command, access.inode, lookup, cast(Facts, Prefetched(context.metadata))
         ).readers
         before = await self._current(principal, access.chain)
         chain = _placed(principal, after_move(before.chain[-1], path, lookup.ancestors), path, readers, lookup)
@@ -185,7 +176,7 @@ class Previews:
         return preview
 
     async def _destination(self, principal: Principal, path: str, overwrite: bool) -> PathLookup:
-        facts = _PathFacts(self._context.metadata)
+        facts = Prefetched(self._context.metadata)
         lookup = await facts.run(lambda: resolve_path(cast(Facts, facts), path, principal))
         if not (lookup.nearest_ancestor.is_directory and reads(principal, lookup.ancestors)):
             raise PermissionDenied(f"{path} is not in a readable directory")

@@ -60,10 +60,9 @@ from callfs.metadata.buckets.multipart import (
     offset_mismatch,
     upload_path,
 )
-from callfs.metadata.features import Feature
 from callfs.metadata.history.items import UPLOADS, retained_of
 from callfs.metadata.quotas import Totals, quotas_along
-from callfs.model import ROOT_INODE_ID, BlobRef, Inode, Level, LocalPlacement, Principal
+from callfs.model import ROOT_INODE_ID, BlobRef, Inode, LocalPlacement, Principal
 from callfs.runtime.deferreds import Mutex
 from callfs.runtime.requesters import outliving
 from callfs.storage.content.copy_blob import iter_chunks
@@ -112,11 +111,6 @@ class SharedUploads:
         self._requests = WeakValueDictionary[str, TakeoverLock]()
         self._completions = WeakValueDictionary[str, Mutex]()
         self._appends: set[Append] = set()
-
-    @property
-    def is_available(self) -> bool:
-        """Whether all nodes understand shared uploads."""
-        return self._context.metadata.supports(Feature.FORMAT_5)
 
     async def unfinished(self, principal: Principal, of_everyone: bool = False) -> list[Progress]:
         """Return the principal's uploads, oldest first. For an administrator, ``of_everyone`` adds all others."""
@@ -240,14 +234,7 @@ class SharedUploads:
             raise upload_not_found()
         if isinstance(found, Progress):
             await check_still_stored(self._context, plan)
-        elif principal.level < Level.WRITE and principal.key_id != plan.key_id and not self._appends_across_keys:
-            raise upload_not_found()
         return found
-
-    @property
-    def _appends_across_keys(self) -> bool:
-        """Whether all nodes let a token continue another key's upload although its own key can only append."""
-        return self._context.metadata.supports(Feature.FORMAT_7)
 
     async def _outcome(self, upload_id: str) -> Progress:
         """Return the state of an upload for the request that has completed it, even if its file is already gone."""

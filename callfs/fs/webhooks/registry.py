@@ -16,7 +16,6 @@ from callfs.fs.webhooks.records import HOOKS, PROGRESS, READER, Hook, Progress, 
 from callfs.fs.webhooks.sender import Outcome, Sender
 from callfs.fs.webhooks.signing import fingerprint, secret_text, signing_key
 from callfs.ids import TokenBytes
-from callfs.metadata.features import Feature, require
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import DropRecords, Stored, key_range
 from callfs.model import Principal
@@ -75,7 +74,6 @@ class Webhooks:
         :raises callfs.errors.BadRequest: the URL is malformed or its address is not allowed.
         :raises Conflict: there are too many webhooks.
         """
-        self._require_support()
         await self._sender.check(url)
         if len(await HOOKS.read_page(self._metadata)) >= MAX_HOOKS:
             raise Conflict(f"there are already {MAX_HOOKS} webhooks; remove one first")
@@ -99,7 +97,6 @@ class Webhooks:
 
     async def statuses(self) -> list[HookStatus]:
         """Return all webhooks, oldest first."""
-        self._require_support()
         hooks = sorted((each.value for each in await HOOKS.read_page(self._metadata)), key=lambda h: h.created_at)
         return [await self._status(hook) for hook in hooks]
 
@@ -174,11 +171,7 @@ class Webhooks:
         await self._metadata.apply(write(self._now(), hook_id, *drops))
         self._on_change()
 
-    def _require_support(self) -> None:
-        require(self._metadata, Feature.FORMAT_3, "managing webhooks")
-
     async def _find(self, hook_id: str) -> Stored[Hook]:
-        self._require_support()
         stored = await HOOKS.read(self._metadata, hook_id) if _ID.fullmatch(hook_id) else None
         if stored is None:
             raise NotFound("there is no webhook with this ID")

@@ -52,7 +52,6 @@ from callfs.fs.write.publisher import Admission, Publisher, StoredContent
 from callfs.fs.write.spec import CHECKSUMS_HEADER, MAX_COLLECTED_BYTES, ExpectedDigest, Source
 from callfs.ids import key_number
 from callfs.metadata.commands import Written
-from callfs.metadata.features import stores_crcs
 from callfs.metadata.storage.stored import Goal, form_of, recorded
 from callfs.metadata.system_attributes import CRC
 from callfs.model import (
@@ -522,7 +521,7 @@ class Write:
         if self._publisher.spec.stores_checksums:
             checksums = (f"{name.upper()}:{self._hashers[name].digest().hex()}" for name in _CHECKSUM_ALGORITHMS)
             headers = (headers or {}) | {CHECKSUMS_HEADER: " ".join(checksums)}
-        if needs_crc(blob.size) and stores_crcs(self.context.metadata):
+        if needs_crc(blob.size):
             headers = (headers or {}) | {CRC: self._adopted_crc or encode_crc(self._content_crc, blob)}
         return headers
 
@@ -537,7 +536,7 @@ async def open_unpublished(context: FileContext, path: str, content: NewContent)
 def _new_nonce(publisher: Publisher) -> bytes | None:
     """Return the nonce for a CRC digest, or ``None`` if the client or an older node checks the SHA-256."""
     context = publisher.context
-    if any(digest.algorithm == "sha256" for digest in publisher.spec.digests) or not stores_crcs(context.metadata):
+    if any(digest.algorithm == "sha256" for digest in publisher.spec.digests):
         return None
     return context.token_bytes(NONCE_BYTES)
 

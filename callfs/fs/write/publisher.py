@@ -31,7 +31,6 @@ from callfs.fs.write.spec import WriteSpec
 from callfs.ids import new_content_id
 from callfs.metadata.commands import AttributeChanges, CreateFile, PutFile, Written
 from callfs.metadata.decisions.namespace.create import PlannedWrite
-from callfs.metadata.rolling_upgrade import require_attributes
 from callfs.metadata.storage.stored import Goal
 from callfs.model import (
     BlobRef,
@@ -149,8 +148,6 @@ class Publisher:
     def check_options(self) -> None:
         """Check that the cluster can honor the options, and that the declared size is within the source's limit."""
         spec = self.spec
-        if spec.headers is not None or spec.mode is not None:
-            require_attributes(self.context.metadata, spec.headers, spec.mode)
         if spec.backend is not None or spec.coding is not None:
             check_placement(self.context, spec.backend, spec.coding)
         self.check_limit(self.size or 0)

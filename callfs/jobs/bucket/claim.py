@@ -42,7 +42,6 @@ from callfs.errors import CallFSError, Conflict, InsufficientStorage, PeerUnavai
 from callfs.ids import TokenBytes
 from callfs.jobs.maintenance.fsck_hold import extend_hold
 from callfs.jobs.services import new_job
-from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import RecordKind
 from callfs.metadata.single_record import SingleRecord
@@ -204,9 +203,6 @@ class Claimant:
             return None
 
     async def _react(self, claim: Claim | None) -> None:
-        if claim is None and not self._store.supports(Feature.FORMAT_6):  # older nodes would report a foreign file
-            self.is_sole = True
-            return
         if self.is_sole and claim is not None and claim == self._last:
             return
         known = await _CLAIMS.read(self._store)  # after the claim, because its token was recorded before it

@@ -13,7 +13,6 @@ from twisted.application.service import Service
 from callfs.errors import MetadataUnavailable, PeerUnavailable, S3Unusable
 from callfs.jobs.bucket.reports import BucketReport, BucketReports
 from callfs.jobs.services import new_job
-from callfs.metadata.features import Feature
 from callfs.runtime.periodic_job import RunSkipped
 from callfs.storage.context import StorageContext
 from callfs.storage.finding_codes import Code, Kind, about
@@ -94,7 +93,7 @@ class PeerProbe(Service):
     async def _probe(self) -> list[BucketReport]:
         """Return the reports of the peers that certainly see a new object, or certainly do not."""
         # Older nodes would report the object as a foreign file.
-        if not self._context.metadata.supports(Feature.FORMAT_6) or not await self._reports.has_peers():
+        if not await self._reports.has_peers():
             return []
         token = self._context.token_bytes(16).hex()
         await self._bucket.write_probe(token)

@@ -29,7 +29,6 @@ from callfs.errors import (
 from callfs.fs.context import FileContext
 from callfs.jobs.bucket.reports import BucketReport, BucketReports
 from callfs.jobs.file_batch import FileBatch, Item, SpaceBudget, space_for
-from callfs.metadata.features import Feature, require
 from callfs.metadata.storage.layout import BUCKET, Layout
 from callfs.metadata.storage.policy import StoragePolicy, own_policy, policy_of
 from callfs.metadata.storage.stored import COPIES, S3, Goal, stored_of
@@ -85,7 +84,6 @@ async def recall_batch(
     :param planned: the result of a dry run's previous batch.
     :raises callfs.errors.Conflict: a policy or a setting would send content back.
     """
-    require(context.metadata, Feature.FORMAT_6, "a recall")
     chain = await context.metadata.get_chain(path)
     if chain[-1].path != path:
         raise FileNotFound(f"{path} does not exist")

@@ -30,7 +30,6 @@ from callfs.jobs.health.backups import check_backups, covering
 from callfs.jobs.health.coverage import BucketUse
 from callfs.jobs.health.early_purges import check_early_purges
 from callfs.jobs.health.last_backup import LastBackup
-from callfs.jobs.health.levels import check_levels
 from callfs.jobs.health.overload import TooManyConnections, refuses_connections
 from callfs.jobs.health.planned import excuse_catch_up, excuse_stop
 from callfs.jobs.health.refusals import check_refusals
@@ -372,8 +371,6 @@ class Inspector:
         if S3_BACKEND in context.backends:
             found += await check_second_database(context.metadata)
             found += await read_alarm(context, ARCHIVED)
-        if context.metadata.may_rewind:
-            found += await check_levels(context.metadata)
         if context.maintenance.is_contested:
             seen.sweep_alarm = await read_sweep_alarm(context.metadata, context.now)
         if not seen.in_background:  # this cannot find a problem

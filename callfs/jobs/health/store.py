@@ -12,7 +12,6 @@ from callfs.fs.usage.reader import Accuracy, UsageReader
 from callfs.ids import key_number
 from callfs.jobs.health.coverage import BucketUse
 from callfs.jobs.redundancy.status import Survey
-from callfs.metadata.features import Feature
 from callfs.metadata.history.policy import own_history, rule_of
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.policy import own_policy
@@ -106,8 +105,6 @@ async def check_checksums(
 
 async def describe_history(store: IMetadataStore, clock: IReactorTime, now: int) -> list[Finding]:
     """Report the size of the history, and whether deleted files are kept. Neither is a problem."""
-    if not store.supports(Feature.FORMAT_3):
-        return []
     found = []
     if await store.get_by_id(HISTORY_ID) is not None:
         reading = await UsageReader(may_write=False).read(store, clock, now, [HISTORY_ID, FIRM_ID])

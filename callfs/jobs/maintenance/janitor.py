@@ -32,7 +32,6 @@ from callfs.jobs.maintenance.vacancies import delete_expired_vacancies
 from callfs.jobs.progress import StoredProgress, has_elapsed
 from callfs.locks.interfaces import ILockService
 from callfs.metadata.commands import NoteCopy, PurgeLinks, Remove, TakeApart
-from callfs.metadata.decisions.root_values import copies_in
 from callfs.metadata.decisions.tree.unfinished_copies import COPY_LEASES
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import ROOT_USER, Principal
@@ -438,9 +437,7 @@ class Janitor(Service):
 
 async def copy_leases(metadata: IMetadataStore) -> dict[str, int]:
     """Return the directory IDs of in-progress copies, each mapped to the time at which it counts as abandoned."""
-    leases = {lease.name: lease.value async for lease in COPY_LEASES.read_all(metadata)}
-    # The root holds the leases while a Raft cluster has older nodes.
-    return {**copies_in((await metadata.get_chain(paths.ROOT))[0]), **leases}
+    return {lease.name: lease.value async for lease in COPY_LEASES.read_all(metadata)}
 
 
 async def remove_abandoned(

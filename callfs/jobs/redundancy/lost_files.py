@@ -14,7 +14,6 @@ from callfs.errors import (
 )
 from callfs.jobs.bucket.location import copy_advice
 from callfs.jobs.maintenance.fsck_repair import remove_lost_file
-from callfs.metadata.features import Feature, require
 from callfs.metadata.records import SEPARATOR, prefix_range
 from callfs.metadata.storage.layout import is_lost, location_of
 from callfs.metadata.storage.stored import damaged_ids
@@ -63,7 +62,6 @@ class Page(msgspec.Struct, frozen=True):
 
 async def list_lost(context: StorageContext, after: str) -> Page:
     """Return a page of the files that are known to be lost, including those in the history."""
-    require(context.metadata, Feature.FORMAT_3, "a repair")
     for group in await read_groups(context, await read_cluster(context)):
         start, end = prefix_range(group.prefix)
         if end <= after or sum(group.layout.intact.values()) >= group.layout.needed:

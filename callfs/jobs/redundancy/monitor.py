@@ -139,10 +139,9 @@ class Monitor(PeriodicService):
         metrics.repairs_waiting(gauges.repairs)
 
     async def backlog(self, context: StorageContext, status: Status) -> dict[str, Backlog]:
-        """Return the backlog of each node that has one, including the tasks that format 2 queued."""
+        """Return the backlog of each node that has one."""
         cluster, now = status.survey.cluster, context.now()
-        queued = await context.metadata.replication_backlog()
-        found = {each.by: Backlog(each.waiting, each.failing, each.oldest_queued_at) for each in queued}
+        found: dict[str, Backlog] = {}
         pending = [(verdict.group, count) for verdict, count in status.counted if verdict.is_pending]
         since = {group.prefix: self._pending_since.get(group.prefix, now) for group, _ in pending}
         self._pending_since = since

@@ -22,7 +22,6 @@ from callfs.jobs.redundancy.rebalancing import Rebalancer
 from callfs.jobs.redundancy.walker import Walker
 from callfs.jobs.services import new_job
 from callfs.jobs.shared_results import SharedResult
-from callfs.metadata.features import Feature
 from callfs.metadata.records import SEPARATOR, prefix_range
 from callfs.metadata.storage.layout import BUCKET, Group, Layout
 from callfs.metadata.storage.stored import Goal, stored_of
@@ -158,8 +157,7 @@ class Reconciler(Service):
 
     async def walk(self) -> None:
         """Run this node's share of the pending walks."""
-        if self._context.metadata.supports(Feature.FORMAT_3):  # until then, queued tasks cannot become goals
-            await Walker(self._context, self._walks.should_stop).run()
+        await Walker(self._context, self._walks.should_stop).run()
 
     async def reconcile(self) -> None:
         """Run rounds until one leaves nothing that can be done immediately."""
@@ -167,7 +165,7 @@ class Reconciler(Service):
         if self._context.relies_on_holder and self._has_work.received() is False and not must_look:
             raise HandledByAnotherNode
         self._resting_until = {}
-        while self._context.metadata.supports(Feature.FORMAT_3) and not self._job.should_stop():
+        while not self._job.should_stop():
             if not await self._round():
                 break
         self.on_idle()

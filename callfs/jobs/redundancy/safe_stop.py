@@ -13,7 +13,6 @@ from callfs.cluster.interfaces import ClusterStatus
 from callfs.errors import Conflict
 from callfs.jobs.redundancy.status import Survey, count_files, take_survey
 from callfs.metadata.commands import WriteRecords
-from callfs.metadata.features import Feature, require
 from callfs.metadata.records import RecordKind, SetRecord, Stored
 from callfs.metadata.storage.layout import BUCKET, UNREADABLE, Group
 from callfs.storage.context import MICROSECONDS, StorageContext, microseconds
@@ -75,8 +74,6 @@ async def check_stop(
     :param reserve_seconds: how long to reserve the stop if there is no such reason, or 0 for no reservation.
     :raises callfs.errors.ServiceUnavailable: a reservation is impossible during a rolling upgrade.
     """
-    if reserve_seconds:
-        require(context.metadata, Feature.FORMAT_3, "reserving a stop")
     held = await read_reservation(context)
     remaining_seconds = 0 if held is None else (held.value.expires_at - context.now()) / MICROSECONDS
     if held is not None and remaining_seconds > 0 and (reserve_seconds or held.value.node != node):

@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from callfs.backends.interfaces import BlobMissing
 from callfs.errors import CallFSError, Conflict
 from callfs.jobs.redundancy.walker import update_goals
-from callfs.metadata.features import Feature, require
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import ROOT_INODE_ID, ErasurePlacement, Inode, Shard
 from callfs.paths import ELLIPSIS
@@ -47,8 +46,6 @@ async def scan_replicas(
     :param queue: whether to add the replica to the goals of the files that lack it.
     :raises callfs.errors.MetadataUnavailable: the metadata store is unavailable.
     """
-    if queue:
-        require(context.metadata, Feature.FORMAT_3, "queueing replicas")
     inodes, end = await _read_page(context, after, limit)
     backend = context.settings.replica_backend
     files = lacking = queued = 0
@@ -109,8 +106,6 @@ async def scan_shards(context: StorageContext, after: str = "", limit: int = 200
     :param queue: whether to queue repairs of the missing shards.
     :raises callfs.errors.MetadataUnavailable: the metadata store is unavailable.
     """
-    if queue:
-        require(context.metadata, Feature.FORMAT_3, "repairing shards")
     inodes, end = await _read_page(context, after, limit)
     files = coded = damaged = unavailable = queued = 0
     lost: list[str] = []

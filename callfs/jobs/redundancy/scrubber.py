@@ -26,7 +26,6 @@ from callfs.jobs.redundancy.inline_scrub import InlineScrub
 from callfs.jobs.redundancy.inventory import take_inventory
 from callfs.jobs.redundancy.scrub_schedule import ScrubSchedule, Unresolved, store_request
 from callfs.jobs.services import is_responsible, new_job
-from callfs.metadata.features import Feature
 from callfs.metadata.records import SEPARATOR, prefix_range
 from callfs.metadata.storage.layout import (
     BUCKET,
@@ -199,8 +198,6 @@ class Scrubber(Service):
     async def check_disk(self) -> None:
         """Take an inventory of this node's disk."""
         context = self._context
-        if not context.metadata.supports(Feature.FORMAT_3):
-            return
         try:
             count = await take_inventory(context, LocalPlacement(self._own_id), self._inventory.should_stop)
         except ReadDenied:
@@ -221,7 +218,7 @@ class Scrubber(Service):
 
     async def check_bucket(self) -> None:
         """Take an inventory of the bucket, if this node is responsible for it."""
-        if self._context.metadata.supports(Feature.FORMAT_3) and await self._minds_bucket():
+        if await self._minds_bucket():
             await self._bucket_inventory.run()
 
     async def _check_bucket_if_due(self) -> None:
@@ -264,8 +261,6 @@ class Scrubber(Service):
     async def _has_marks_or_shards(self) -> bool:
         """Return whether an intact blob on this disk may have a mark to clear or a label to update."""
         context, own_id = self._context, self._own_id
-        if not context.metadata.supports(Feature.FORMAT_3):
-            return False
         groups = parse_groups(await context.metadata.record_groups(INDEX_PREFIX), [own_id])
         layouts = [each.layout for each in groups]
         return any(own_id in each.damaged or (own_id in each.intact and each.form != COPIES) for each in layouts)
@@ -362,8 +357,6 @@ class Scrubber(Service):
     async def recheck_marks(self) -> None:
         """Verify a page of the marked pieces of lost files. Also repeat a first inventory that has failed."""
         context = self._context
-        if not context.metadata.supports(Feature.FORMAT_3):
-            return
         await self.inline.retry(self._recheck.should_stop)
         if context.relies_on_holder:
             raise HandledByAnotherNode

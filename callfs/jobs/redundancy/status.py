@@ -10,7 +10,6 @@ from dataclasses import dataclass
 
 from callfs.cluster.interfaces import ClusterStatus
 from callfs.jobs.stored_alarms import BUCKET_CONTENT, read_alarm
-from callfs.metadata.features import Feature
 from callfs.metadata.records import SEPARATOR, prefix_range
 from callfs.metadata.storage.layout import Group
 from callfs.metadata.storage.policy import StoragePolicy, own_policy
@@ -31,7 +30,6 @@ class Survey:
     The input of an assessment.
 
     :param policy: the policy of the root directory.
-    :param is_upgrading: whether a rolling upgrade to format 3 is in progress, during which there is no index.
     :param is_walking: whether the index may lack files or have outdated goals.
     :param absent: the nodes whose files the index omits, because it still assumes a single node.
     :param is_bucket_down: whether S3 was probed and did not respond.
@@ -42,7 +40,6 @@ class Survey:
     cluster: Cluster
     groups: Sequence[Group]
     policy: StoragePolicy
-    is_upgrading: bool = False
     is_walking: bool = False
     absent: Sequence[str] = ()
     is_bucket_down: bool = False
@@ -63,9 +60,6 @@ class Survey:
 
     def index_gaps(self) -> list[findings.Gap]:
         """Return the reasons why the index may not describe all files."""
-        if self.is_upgrading:
-            text = "repair and assessment are paused during the rolling upgrade; upgrade the remaining nodes"
-            return [findings.Gap(text)]
         text = "has not started since the upgrade or rebuild; start or drain it"
         gaps = [findings.Gap(f"{node} {text}") for node in self.absent]
         if self.is_walking:
@@ -146,19 +140,17 @@ async def take_survey(
     :param skip_suspected: whether a suspected node counts as down without a new probe, and S3 is not probed.
     """
     cluster = await probe_cluster(context, skip_suspected)
-    is_upgrading = not context.metadata.supports(Feature.FORMAT_3)
     root = await read_root(context)
     stored = topology_of(root)
     is_partial = stored.is_single_node and not cluster.topology.is_single_node
     # A walk that ended after the groups were read would leave no trace, so look for walks first.
-    is_walking = not is_upgrading and bool(await WALKS.read_page(context.metadata, limit=1))
+    is_walking = bool(await WALKS.read_page(context.metadata, limit=1))
     return Survey(
         cluster=cluster,
-        groups=() if is_upgrading else await read_groups(context, cluster),
+        groups=await read_groups(context, cluster),
         policy=own_policy(root),
         absent=sorted(cluster.topology.zones.keys() - stored.zones.keys()) if is_partial else (),
         is_bucket_down=not skip_suspected and cluster.has_bucket and not await probe_bucket(context),
-        is_upgrading=is_upgrading,
         is_walking=is_walking,
         alarms=await read_alarm(context, BUCKET_CONTENT) if cluster.has_bucket else (),
         quorum=None if raft is None else await _quorum(context, cluster, raft),

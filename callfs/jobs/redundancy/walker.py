@@ -7,10 +7,8 @@ responsible for each walk only to avoid duplicate work.
 
 from collections.abc import Callable, Sequence
 from itertools import batched
-from typing import Any
 
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred
 
 from callfs import paths
 from callfs.errors import Conflict
@@ -32,7 +30,6 @@ TIERING_SECONDS = 24 * 3600
 """The time between two tiering walks of a directory, unless its ``s3_after`` is shorter."""
 _BATCH_SIZE = 16
 """Number of concurrent commands, which share round trips to the store and its disk writes."""
-_FAR_FUTURE = 1 << 62
 
 
 async def update_goals(context: StorageContext, files: Sequence[Inode], replica: str | None = None) -> int:
@@ -70,33 +67,20 @@ class Walker:
         """Advance each walk by a page at a time, so that a long one delays no other, until none is left."""
         has_more = True
         while has_more and not self._should_stop():
-            metadata = self._context.recent.metadata
-            reads: list[Deferred[Any]] = [self._read(WALKS), self._read(TIERING), metadata.replication_backlog()]
-            walks, tierings, backlog = await gather_all(reads)  # together, they need one round trip
+            reads = [self._read(WALKS), self._read(TIERING)]
+            walks, tierings = await gather_all(reads)  # together, they need one round trip
             pending = [(walk, False) for walk in walks] + [(walk, True) for walk in tierings]
-            if not pending and not backlog:
+            if not pending:
                 return
             live = [node.id for node in (await read_cluster(self._context.recent)).nodes.values() if node.is_up]
             has_more = False
             for walk, is_tiering in pending:
                 if is_responsible(self._context, walk.name, live) and not self._should_stop():
                     has_more |= await self._step(walk, is_tiering)
-            for node in (each.by for each in backlog if is_responsible(self._context, each.by, live)):
-                has_more |= await self._convert_queue(node)
 
     @returns_deferred
     async def _read(self, kind: RecordKind[Walk]) -> list[Stored[Walk]]:
         return [walk async for walk in kind.read_all(self._context.recent.metadata)]
-
-    async def _convert_queue(self, node: str) -> bool:
-        """Turn a page of the tasks that format 2 queued into goals and marks, and return whether there were any."""
-        metadata = self._context.metadata
-        entries = await metadata.replications(_FAR_FUTURE, node, PAGE_SIZE)
-        files = [file for entry in entries if (file := await metadata.get_by_id(entry.inode_id)) is not None]
-        try:
-            return bool(await update_goals(self._context, files))
-        except Conflict:
-            return False
 
     async def _step(self, walk: Stored[Walk], is_tiering: bool) -> bool:
         """Process the next page of a walk, and return whether the next one can follow immediately."""

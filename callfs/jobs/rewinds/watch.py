@@ -36,7 +36,6 @@ from callfs.jobs.rewinds.witness import (
     save_witness,
 )
 from callfs.jobs.services import new_job
-from callfs.metadata.features import Feature
 from callfs.metadata.receipts import Receipt, Receipts
 from callfs.metadata.timeline import change_timeline, read_timeline
 from callfs.model import Garbage
@@ -266,7 +265,7 @@ class RewindWatch(Service):
             await restore_keys(store, self._context.now(), await keeper.place.fingerprints())
         keeper.timeline = new.timeline
         # Older nodes would report a foreign file.
-        if new != old and keeper.may_write() and store.supports(Feature.FORMAT_5):
+        if new != old and keeper.may_write():
             return await save_witness(keeper.place, new)
         return True
 
@@ -281,8 +280,6 @@ class RewindWatch(Service):
     async def _add_evidence(self, place: WitnessPlace, receipts: Sequence[Receipt]) -> bool:
         store = self._context.metadata
         if (old := await load_witness(place)) is None:
-            if not store.supports(Feature.FORMAT_5):  # older nodes would report a foreign file
-                return True
             old = initial_witness(store.store_id)
         saw_rewind = old.saw_rewind or self._has_lost_command
         new = msgspec.structs.replace(old, saw_rewind=saw_rewind, receipts=old.receipts.union(receipts))

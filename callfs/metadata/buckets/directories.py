@@ -1,7 +1,6 @@
 """The commands that create buckets, and that add and remove the directories within them."""
 
 from callfs.metadata.commands import Command, CreateDirectory
-from callfs.metadata.features import Feature
 from callfs.model import Inode, Preconditions, Principal
 
 
@@ -20,11 +19,7 @@ class CreateBucket(Command[Inode], omit_defaults=True, frozen=True, kw_only=True
     inode_id: str
     is_public: bool = False
 
-    since = Feature.FORMAT_3
     needs_space = True
-
-    def required_feature(self) -> Feature:
-        return Feature.FORMAT_4 if self.is_public else self.since
 
     def locks(self) -> tuple[str, ...]:
         return (self.path, f"grants of user:{self.principal.user}")
@@ -39,9 +34,6 @@ class PutDirectoryMarker(CreateDirectory, frozen=True, kw_only=True, tag="put_di
 
     headers: dict[str, str]
 
-    def required_feature(self) -> Feature:
-        return Feature.FORMAT_3
-
 
 class DropDirectoryMarker(Command[None], frozen=True, kw_only=True, tag="drop_directory_marker"):
     """
@@ -54,8 +46,6 @@ class DropDirectoryMarker(Command[None], frozen=True, kw_only=True, tag="drop_di
     principal: Principal
     path: str
     preconditions: Preconditions
-
-    since = Feature.FORMAT_3
 
     def locks(self) -> tuple[str, ...]:
         return (self.path,)
@@ -71,8 +61,6 @@ class PruneDirectory(Command[bool], frozen=True, kw_only=True, tag="prune_direct
 
     principal: Principal
     path: str
-
-    since = Feature.FORMAT_3
 
     def locks(self) -> tuple[str, ...]:
         return (self.path,)

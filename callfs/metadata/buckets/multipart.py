@@ -14,11 +14,9 @@ from collections.abc import Sequence
 import msgspec
 
 from callfs import paths
-from callfs.crc_digests import is_crc_digest
 from callfs.errors import Conflict, NotFound, PermissionDenied
 from callfs.metadata.buckets.objects import bucket_of
 from callfs.metadata.commands import Command, PutFile
-from callfs.metadata.features import Feature
 from callfs.metadata.history.items import FIRM_PATH, Kind, is_version, retained_of
 from callfs.metadata.quotas import NOTHING, Totals
 from callfs.metadata.records import RecordKind
@@ -258,11 +256,7 @@ class BeginUpload(Command[Inode], frozen=True, kw_only=True, tag="begin_upload")
     state: UploadState
     expires_at: int
 
-    since = Feature.FORMAT_3
     needs_space = True
-
-    def required_feature(self) -> Feature:
-        return self.since if self.state.plan is None else Feature.FORMAT_5
 
     def locks(self) -> tuple[str, ...]:
         if self.path == paths.ROOT:  # its lock would stop all other commands
@@ -287,11 +281,6 @@ class PutPart(PutFile, omit_defaults=True, frozen=True, kw_only=True, tag="put_p
     expires_at: int
     offset: int | None = None
 
-    def required_feature(self) -> Feature:
-        if self.offset is not None or is_crc_digest(self.blob.sha256):
-            return Feature.FORMAT_5
-        return Feature.FORMAT_3 if self.mode is None else Feature.FORMAT_4
-
     def locks(self) -> tuple[str, ...]:
         return (paths.parent(self.path),)
 
@@ -308,9 +297,6 @@ class CompleteUpload(PutFile, omit_defaults=True, frozen=True, kw_only=True, tag
     upload_id: str
     is_resumable: bool = False
     consumed: tuple[str, ...] = ()
-
-    def required_feature(self) -> Feature:
-        return Feature.FORMAT_5 if self.is_resumable else Feature.FORMAT_3
 
     def locks(self) -> tuple[str, ...]:
         return (self.path, *map(upload_path, (self.upload_id, *self.consumed)))
@@ -329,8 +315,6 @@ class DeclareLength(Command[Inode], frozen=True, kw_only=True, tag="declare_leng
     offset: int
     length: int
 
-    since = Feature.FORMAT_5
-
     def locks(self) -> tuple[str, ...]:
         return (upload_path(self.upload_id),)
 
@@ -346,8 +330,6 @@ class AbortUpload(Command[None], frozen=True, kw_only=True, tag="abort_upload"):
     principal: Principal | None
     path: str
     upload_id: str
-
-    since = Feature.FORMAT_3
 
     def locks(self) -> tuple[str, ...]:
         return (upload_path(self.upload_id),)

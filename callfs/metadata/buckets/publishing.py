@@ -13,7 +13,6 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from callfs.metadata.commands import Command
-from callfs.metadata.features import Feature
 from callfs.metadata.system_attributes import ARRIVED, PUBLIC, RESTORED
 from callfs.model import Inode, Principal
 from callfs.permissions import OTHERS_MAY_READ, Access
@@ -83,8 +82,6 @@ class SetPublication(Command[None], omit_defaults=True, frozen=True, kw_only=Tru
     publishers: Publishers | UnsetType | None = UNSET
     ownership: Ownership | UnsetType | None = UNSET
 
-    since = Feature.FORMAT_4
-
     def locks(self) -> tuple[str, ...]:
         return (self.path,)
 
@@ -101,8 +98,6 @@ class CreateAclToken(Command[None], frozen=True, kw_only=True, tag="create_acl_t
     path: str
     managers_may_publish: bool
     token: str
-
-    since = Feature.FORMAT_4
 
     def locks(self) -> tuple[str, ...]:
         return ("/" + self.path.split("/")[1],)
@@ -122,8 +117,6 @@ class SetObjectAcl(Command[None], frozen=True, kw_only=True, tag="set_object_acl
     path: str
     request: str | None
     version_id: str | None
-
-    since = Feature.FORMAT_4
 
     def locks(self) -> tuple[str, ...]:
         return (self.path,)

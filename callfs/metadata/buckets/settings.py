@@ -5,7 +5,6 @@ Each is a record, so that it is not read with every path. The bucket's ``:settin
 """
 
 from callfs.metadata.commands import Command
-from callfs.metadata.features import Feature
 from callfs.metadata.records import RecordKind
 from callfs.metadata.system_attributes import SETTINGS
 from callfs.model import Inode, Principal
@@ -45,8 +44,6 @@ class SetBucketSetting(Command[None], frozen=True, kw_only=True, tag="set_bucket
     path: str
     name: str
     value: bytes | None
-
-    since = Feature.FORMAT_3
 
     def locks(self) -> tuple[str, ...]:
         return (self.path,)

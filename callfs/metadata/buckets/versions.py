@@ -4,7 +4,6 @@ import msgspec
 
 from callfs.metadata.buckets.versioning import DefaultRetention, Period
 from callfs.metadata.commands import Command
-from callfs.metadata.features import Feature
 from callfs.model import NO_PRECONDITIONS, Inode, Preconditions, Principal
 
 
@@ -24,8 +23,6 @@ class SetVersioning(Command[None], omit_defaults=True, frozen=True, kw_only=True
     has_lock: bool = False
     default: DefaultRetention | None = None
     managers_may_lock: bool = False
-
-    since = Feature.FORMAT_3
 
     def locks(self) -> tuple[str, ...]:
         return (self.path,)
@@ -69,8 +66,6 @@ class DeleteObject(Command[Deleted], omit_defaults=True, frozen=True, kw_only=Tr
     bypass_governance: bool = False
     unchanged: str | None = None
 
-    since = Feature.FORMAT_3
-
     def locks(self) -> tuple[str, ...]:
         return (self.path,)
 
@@ -101,8 +96,6 @@ class SetVersionAttributes(
     period: Period | msgspec.UnsetType | None = msgspec.UNSET
     legal_hold: bool | None = None
     bypass_governance: bool = False
-
-    since = Feature.FORMAT_3
 
     def locks(self) -> tuple[str, ...]:
         return (self.path,)

@@ -16,18 +16,6 @@ from callfs.metadata.records import Row
 from callfs.model import Inode, Instance, Link, Replication
 
 
-class TreeFacts(msgspec.Struct, frozen=True):
-    """
-    A summary of a directory's descendants, excluding the directory itself.
-
-    :param count: the number of inodes.
-    :param foreign: the number of inodes that the queried user does not own.
-    """
-
-    count: int
-    foreign: int
-
-
 class InstanceUsage(msgspec.Struct, frozen=True):
     """
     The references that files and queues still have to a node.
@@ -45,21 +33,6 @@ class InstanceUsage(msgspec.Struct, frozen=True):
 class Facts(Protocol):
     """The state of the store as one transaction sees it."""
 
-    rules: int
-    """
-    The version of the rules that commands follow.
-
-    - 1: a removed tree is deleted immediately and completely, and a move must not make any path in the tree too
-      long.
-    - 2: a removed tree is detached and purged in the background, and only the length of the destination path is
-      checked.
-    - 3: locks and copy markers are records, a lock ends with its file, and changes are appended to the feed.
-    - 4: the history follows renames and editors' saves, and moves and losses leave traces.
-    - 5: commands decide the readers of their results, and recognize editors' saves by vacancies.
-    - 6: changes record their credential.
-    """
-    enforces_mode: bool
-    """Whether ``mode`` restricts access."""
     counts_foreign: bool
     """Whether directories track their foreign entry counts."""
     may_rewind: bool
@@ -118,13 +91,3 @@ class Facts(Protocol):
         """
         Return whether the store has only the root: no other inodes, links, queue entries, condemned blobs or nodes.
         """
-
-
-class FactsForRules1(Facts, Protocol):
-    """The additional facts that rules version 1 needs."""
-
-    def tree(self, directory: str, user: str) -> TreeFacts:
-        """Count the descendants of ``directory``, and those that ``user`` does not own."""
-
-    def longest_path_bytes(self, directory: str) -> int:
-        """Return the length of the longest path below ``directory``, or 0 if it is empty."""

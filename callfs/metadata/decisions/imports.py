@@ -21,7 +21,6 @@ from callfs.metadata.decisions.effects import (
     Decision,
     Effect,
     MarkEncrypted,
-    MarkFormat,
     MarkImport,
     PutInstance,
     QueueReplication,
@@ -51,7 +50,6 @@ from callfs.metadata.records import EXPORTED_RANGES, DropRecords, SetRecord, pre
 from callfs.metadata.storage.encryption import encryption_of
 from callfs.metadata.storage.layout import INDEX_PREFIX
 from callfs.model import ROOT_INODE_ID, ROOT_USER
-from callfs.sharing import own_sharing
 
 
 def begin_import(command: BeginImport, facts: Facts) -> Decision:
@@ -84,10 +82,9 @@ def import_records(command: ImportRecords, facts: Facts) -> Decision:
 def finish_import(command: FinishImport, facts: Facts) -> Decision:
     """Decide :class:`FinishImport`. The feed does not contain the imported files, so it reports a rescan."""
     _check_active(command.import_id, facts)
-    conversion = conversion_effects(facts, command.at) if facts.rules >= 3 else ()
+    conversion = conversion_effects(facts, command.at)
     rescan = changes.record(facts, ChangeKind.RESCAN, command.at, ROOT_USER, None, (facts.chain(paths.ROOT)[0], ()))
-    mark = (MarkFormat(facts.rules),) if facts.rules >= 6 else ()
-    return Decision(None, (*conversion, *rescan, *mark, SetStoreId(command.store_id)))
+    return Decision(None, (*conversion, *rescan, SetStoreId(command.store_id)))
 
 
 def _check_active(import_id: str, facts: Facts) -> None:
@@ -102,8 +99,6 @@ def _effects(record: Record) -> Iterator[Effect]:
             yield ReplaceRoot(inode) if inode.id == ROOT_INODE_ID else AddInode(inode, record.content)
             if inode.id == ROOT_INODE_ID and encryption_of(inode).fingerprints:
                 yield MarkEncrypted()
-            if own_sharing(inode) is not None:
-                yield MarkFormat(5)
             if has_child_quota(inode):
                 yield from index_child_quota(inode)
             yield from (index(inode, subject) for subject in settings_of(inode).grants)

@@ -9,7 +9,6 @@ from callfs.metadata.decisions.effects import (
     ChangeInode,
     Decision,
     Effect,
-    MarkFormat,
     PutInstance,
     RemoveInstance,
 )
@@ -39,7 +38,6 @@ def register_instance(command: RegisterInstance, facts: Facts) -> Decision:
     Decide :class:`callfs.metadata.commands.RegisterInstance`.
 
     A node that registers without a local backend keeps its recorded data directory, which may still hold files.
-    Once all nodes support format 6 or a later one, a registration also makes older versions refuse the store.
     """
     if facts.unfinished_import() is not None:
         raise Conflict("the metadata store has an unfinished import; finish it, or use another store")
@@ -54,8 +52,6 @@ def register_instance(command: RegisterInstance, facts: Facts) -> Decision:
         effects += _topology_effects(command, command.zone, facts)
     if isinstance(command.report, NodeReport):
         effects += (_drop_report(command.instance_id), NODE_REPORTS.create(command.instance_id, command.report))
-    if facts.rules >= 6:
-        effects.append(MarkFormat(facts.rules))
     return Decision(None, tuple(effects))
 
 

@@ -5,13 +5,12 @@ Before rules version 3, these included all WebDAV locks and copy markers. They a
 has older nodes, when older log entries are replayed, and when they are converted to records.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Mapping
 
 import msgspec
 
 from callfs.metadata.commands import WriteLock
 from callfs.metadata.decisions.effects import ChangeInode
-from callfs.metadata.decisions.facts import Facts
 from callfs.model import Inode
 
 LOCKS = "locks"
@@ -39,14 +38,6 @@ def locks_in(root: Inode, at: int) -> tuple[WriteLock, ...]:
     """Return the locks that have not expired at ``at``."""
     text = (root.headers or {}).get(LOCKS)
     return () if text is None else tuple(lock for lock in _decode_locks(text) if lock.ends_at > at)
-
-
-def valid_locks(locks: Iterable[WriteLock], facts: Facts) -> Iterator[WriteLock]:
-    """Yield the locks whose inodes are still at the locked paths. The root's locks outlive their files."""
-    for lock in locks:
-        current = facts.chain(lock.path)[-1]
-        if current.id == lock.inode_id and current.path == lock.path:
-            yield lock
 
 
 def copies_in(root: Inode) -> Mapping[str, int]:

@@ -55,7 +55,6 @@ from callfs.metadata.commands import (
     UpdateGoal,
     WriteRecords,
 )
-from callfs.metadata.decisions import legacy
 from callfs.metadata.decisions.activate import activate
 from callfs.metadata.decisions.buckets import directories, multipart, publishing, settings, versions
 from callfs.metadata.decisions.buckets.settings import drop_settings
@@ -169,15 +168,6 @@ _UNINDEXED: _Decisions = {
 DECISIONS: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = frozendict(
     {kind: _indexing(decide) for kind, decide in _UNINDEXED.items()}
 )
-
-_LEGACY: _Decisions = {
-    LockPath: legacy.lock_path,
-    RefreshLock: legacy.refresh_lock,
-    UnlockPath: legacy.unlock_path,
-    NoteCopy: legacy.note_copy,
-}
-LEGACY_DECISIONS = frozendict({**DECISIONS, **_LEGACY})
-"""The decisions before rules version 3, which only Raft nodes use."""
 
 MAINTENANCE_COMMANDS: tuple[type[Command[Any]], ...] = (
     PurgeLinks,

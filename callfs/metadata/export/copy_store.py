@@ -14,7 +14,6 @@ from callfs.metadata.commands import BeginImport, ClearImport, FinishImport, Imp
 from callfs.metadata.export_format import (
     ENCRYPTED_VERSION,
     VERSION,
-    CondemnedRecord,
     Counts,
     ExportWriter,
     Header,
@@ -23,7 +22,6 @@ from callfs.metadata.export_format import (
     TableRecord,
     Tally,
 )
-from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.encryption import NO_ENCRYPTION, Encryption, encryption_of
 from callfs.metadata.timeline import Timeline, change_timeline
@@ -32,7 +30,6 @@ Progress = Callable[[int], None]
 """A callback that receives the number of records processed since its previous call."""
 
 _IMPORT_ID_BYTES = 16
-_NEEDS_UPGRADE = "the export needs features that some nodes of this cluster don't support; upgrade all nodes first"
 
 
 class ImportMismatch(Exception):
@@ -117,18 +114,14 @@ class Import:
         self._now = now
         self._id = token_bytes(_IMPORT_ID_BYTES).hex()
 
-    async def begin(self, again: bool, required_feature: Feature = Feature.FORMAT_1) -> None:
+    async def begin(self, again: bool) -> None:
         """
         Start the import. Daemons refuse to open the store until it is finished.
 
         :param again: first clear the data left by an unfinished import.
-        :param required_feature: the feature that the export's records need.
-        :raises ImportMismatch: the store does not support that feature. The import was not started.
         :raises callfs.errors.Conflict: the store is not empty, or it has an unfinished import and ``again`` is
             false.
         """
-        if not self._store.supports(required_feature):
-            raise ImportMismatch(_NEEDS_UPGRADE)
         await self._store.apply(BeginImport(at=self._now(), import_id=self._id, again=again))
         while again:
             cleared = await self._store.apply(ClearImport(at=self._now(), import_id=self._id))
@@ -148,20 +141,14 @@ class Import:
         :raises ImportMismatch: the store's records differ from the export or are inconsistent.
         """
         found = Tally()
-        condemned: list[str] = []
 
         def consume(records: Sequence[Record]) -> None:
             found.add(records)
-            if not self._store.supports(Feature.FORMAT_5):
-                condemned.extend(each.blob_id for each in records if isinstance(each, CondemnedRecord))
             progress(len(records))
 
         await self._store.export(consume)
         if found != expected:
             raise ImportMismatch("the records read back from the store don't match the export")
-        for blob_id in condemned:
-            if await self._store.get_by_blob(blob_id):  # older nodes take an adopted blob for corruption
-                raise ImportMismatch(_NEEDS_UPGRADE)
         findings = await self._store.verify()
         if findings:
             raise ImportMismatch(f"the export is inconsistent: {findings[0]}")

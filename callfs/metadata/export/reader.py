@@ -25,10 +25,8 @@ from callfs.metadata.export_format import (
     Record,
     ReplicationRecord,
     TableRecord,
-    feature_of,
     fitted,
 )
-from callfs.metadata.features import Feature
 from callfs.metadata.history.authors import edits_of, last_move
 from callfs.metadata.history.items import HIDDEN_DIRECTORIES, retained_of
 from callfs.metadata.history.lineage import lineage_of
@@ -74,11 +72,7 @@ class ExportUnreadable(Exception):
 
 
 class ExportReader:
-    """
-    An incremental parser that validates an export as far as possible without a store.
-
-    :ivar required_feature: the feature that a store needs to import the records read so far.
-    """
+    """An incremental parser that validates an export as far as possible without a store."""
 
     def __init__(self) -> None:
         self._header: Header | None = None
@@ -94,7 +88,6 @@ class ExportReader:
         # Directories with overlong paths whose sections have not started yet.
         self._pending_sections: set[str] = set()
         self._counts = [0] * len(GROUPS)
-        self.required_feature = Feature.FORMAT_1
 
     @property
     def counts(self) -> Counts:
@@ -150,8 +143,6 @@ class ExportReader:
             if isinstance(value, TableRecord):
                 self._check_key(value.key)
         self._hash.update(line)
-        if (feature := feature_of(value)) > self.required_feature:
-            self.required_feature = feature
         return value
 
     def single_line(self, line: bytes) -> Record | None:

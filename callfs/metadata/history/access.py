@@ -12,15 +12,12 @@ that:
 :mod:`callfs.fs.history.stranded` makes one exception, for the owners of files in a closed directory.
 """
 
-from collections.abc import Sequence
-
 import msgspec
-from msgspec.structs import replace
 
 from callfs import paths
-from callfs.metadata.history.items import is_unfinished, retained_of
-from callfs.metadata.history.places import CLOSED_MODE, Lookups, Place, locate
-from callfs.model import ROOT_INODE, Inode, Level, Principal
+from callfs.metadata.history.items import is_unfinished
+from callfs.metadata.history.places import Place
+from callfs.model import Level, Principal
 from callfs.permissions import Access, is_in_scope
 
 
@@ -78,30 +75,3 @@ def was_in_scope(principal: Principal, place: Place) -> bool:
 
 def _reaches(access: Access) -> bool:
     return len(access.chain) == len(access.whole_chain)
-
-
-def place_by_rules(lookups: Lookups, rules: int, hidden: Sequence[Inode]) -> Place:
-    """
-    Return the place by which a decision judges an item or an entry in it.
-
-    Before rules version 4, the entry belongs at its former path, and ancestors count only while they are on it.
-
-    :param hidden: the item, followed by the inodes down to the entry.
-    """
-    if rules >= 4:
-        return locate(lookups, hidden)
-    retained = retained_of(hidden[0])
-    live = lookups.chain(paths.parent(retained.path))
-    chain = [live[0]]
-    for ancestor, former_id in zip(live[1:], retained.ancestor_ids, strict=False):
-        if ancestor.id != former_id:
-            break
-        chain.append(ancestor)
-    if gone := [(depth, owner) for depth, owner in retained.closed if depth >= len(chain)]:
-        names = tuple(paths.ancestors(retained.path))
-        chain += [
-            replace(ROOT_INODE, id="", path=names[depth], mode=CLOSED_MODE, owner=owner) for depth, owner in gone
-        ]
-    start = len(hidden[0].path)
-    chain += [replace(inode, path=retained.path + inode.path[start:]) for inode in hidden]
-    return Place((chain[-1].path,), chain)

@@ -82,9 +82,9 @@ _decode_edits = msgspec.json.Decoder(tuple[Edit, ...]).decode
 _decode_move = msgspec.json.Decoder(LastMove).decode
 
 
-def actor_of(rules: int, principal: Principal) -> Actor:
+def actor_of(principal: Principal) -> Actor:
     """Return what a decision records of its principal."""
-    return Actor(principal.user, (principal.via or principal.key_id or CONFIGURED) if rules >= 6 else UNKNOWN)
+    return Actor(principal.user, principal.via or principal.key_id or CONFIGURED)
 
 
 def edits_of(inode: Inode) -> Sequence[Edit]:

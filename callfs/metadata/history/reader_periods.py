@@ -33,9 +33,9 @@ class _Period(NamedTuple):
 _decode = msgspec.json.Decoder(list[_Period]).decode
 
 
-def with_reader_periods(rules: int, old: Inode, new: Inode, ancestors: Sequence[Inode], at: int) -> Inode:
+def with_reader_periods(old: Inode, new: Inode, ancestors: Sequence[Inode], at: int) -> Inode:
     """Return a changed inode with a record of the readers that it gains and loses."""
-    if rules < 6 or not new.is_directory or (before := _readers(old)) == (after := _readers(new)):
+    if not new.is_directory or (before := _readers(old)) == (after := _readers(new)):
         return new
     is_revocation = bool(before - after - {_INHERITED})
     if not (_recorded(old) or is_revocation or any(settings_of(each).grants for each in ancestors)):

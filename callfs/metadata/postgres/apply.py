@@ -5,7 +5,6 @@ Until its COMMIT is sent, a command can be abandoned and is then guaranteed not 
 server knows the outcome. If the response is lost, the outcome is looked up by command ID.
 """
 
-from collections.abc import Callable
 from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
@@ -57,7 +56,6 @@ class CommandExecutor:
     :param scheduler: decides when each command may run.
     :param receipts: must receive every acknowledged command.
     :param lock_key: distinguishes this store's advisory locks from those of other stores.
-    :param rules: returns the rules version that all nodes support.
     :param token_bytes: generates attempt IDs.
     :param failpoint: called on a pool thread at the named steps of a commit.
     """
@@ -71,7 +69,6 @@ class CommandExecutor:
         *,
         receipts: Receipts,
         lock_key: str,
-        rules: Callable[[], int],
         token_bytes: TokenBytes,
         observer: Metrics,
         failpoint: Failpoint,
@@ -80,7 +77,6 @@ class CommandExecutor:
         self._scheduler = scheduler
         self._receipts = receipts
         self._lock_key = lock_key
-        self._rules = rules
         self._token_bytes = token_bytes
         self._observer = observer
         self._failpoint = failpoint
@@ -195,7 +191,6 @@ class CommandExecutor:
             command=pending.command,
             command_id=command_id,
             lock_key=self._lock_key,
-            rules=self._rules(),
             seconds_left=self._attempts.seconds_left(pending.deadline),
             failpoint=self._failpoint,
             after_doubt=self._last_commit_was_in_doubt,

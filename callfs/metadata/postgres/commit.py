@@ -25,7 +25,6 @@ from psycopg.pq import TransactionStatus
 
 from callfs.errors import CallFSError
 from callfs.metadata.commands import Command
-from callfs.metadata.features import LATEST_RULES
 from callfs.metadata.postgres.connection import Connection
 from callfs.metadata.postgres.locks import lock_calls
 from callfs.metadata.postgres.pool import Attempt
@@ -68,7 +67,6 @@ class CommandAttempt(msgspec.Struct, frozen=True):
     seconds_left: float
     failpoint: Failpoint
     after_doubt: bool = False
-    rules: int = LATEST_RULES
 
 
 def apply_command(connection: Connection, attempt: Attempt, params: CommandAttempt) -> Any:
@@ -93,7 +91,7 @@ def apply_command(connection: Connection, attempt: Attempt, params: CommandAttem
 def _apply(connection: Connection, attempt: Attempt, params: CommandAttempt, locks: tuple[str, ...]) -> Any:
     attempt.server_began = _last_number(connection.execute(_begin(params, locks), prepare=False))
     try:
-        change = decide(connection, params.command, locks, params.rules)
+        change = decide(connection, params.command, locks)
     except CallFSError:
         connection.execute("ROLLBACK")
         raise

@@ -4,7 +4,6 @@ from collections.abc import Sequence
 
 from callfs import paths
 from callfs.metadata.decisions.facts import InstanceUsage
-from callfs.metadata.features import LATEST_RULES
 from callfs.metadata.postgres import feed, lookup, queries, tree
 from callfs.metadata.postgres.connection import Connection, Row, adapt_sql
 from callfs.metadata.postgres.export import LOCKED_IMPORT
@@ -45,8 +44,6 @@ class PostgresFacts:
     :ivar counts: the foreign entry counts of the inodes that were looked up by path, by ID.
     """
 
-    rules = LATEST_RULES
-    enforces_mode = True
     counts_foreign = True
     may_rewind = True
 

@@ -151,12 +151,10 @@ class PostgresStore(ServerStore):
             CommandScheduler(max(1, self._pool_size - max(1, self._pool_size // 4))),
             receipts=self.receipts,
             lock_key=opened.schema,
-            rules=lambda: self.rules,
             token_bytes=self._token_bytes,
             observer=self._observer,
             failpoint=self._failpoint,
         )
-        await self._follow_level(is_known=self._shared is not None)
         if self._shared is None:
             self._prune_job.start()
             if not self._read_only:
@@ -189,7 +187,6 @@ class PostgresStore(ServerStore):
     @returns_deferred
     async def close(self) -> None:
         """Wait for in-flight commands, abort reads, and close the connections."""
-        self._stop_following_level()
         pool, self._pool = self._pool, None
         executor, self._executor = self._executor, None
         attempts, self._attempts = self._attempts, None
@@ -217,7 +214,7 @@ class PostgresStore(ServerStore):
         """
         return self._threaded(queries.probe)
 
-    def _apply[R](self, command: Command[R]) -> Deferred[R]:
+    def apply[R](self, command: Command[R]) -> Deferred[R]:
         """
         Apply a command. The change is durable when the Deferred fires.
 

@@ -148,7 +148,7 @@ def initial_locks(command: Work) -> tuple[str, ...]:
     return command.locks()
 
 
-def decide(connection: Connection, command: Work, locks: Sequence[str], rules: int) -> Change:
+def decide(connection: Connection, command: Work, locks: Sequence[str]) -> Change:
     """
     Decide a command in the open transaction, which holds ``locks``.
 
@@ -156,20 +156,19 @@ def decide(connection: Connection, command: Work, locks: Sequence[str], rules: i
     :raises NeedsLock: ``locks`` are not sufficient.
     """
     if isinstance(command, Batch):
-        return with_pipelined_reads(connection, partial(_decide_batch, command, rules))
+        return with_pipelined_reads(connection, partial(_decide_batch, command))
     handler = _MAINTENANCE_HANDLERS.get(type(command))
     if handler is not None:
         return Change(handler(connection, command), ())
     both = (command.source, command.destination) if isinstance(command, Move) else None
     facts = PostgresFacts(connection, both, _new_blobs(command))
-    facts.rules = rules
     if isinstance(command, WriteRecords):
         facts.expect_records([write.key for write in command.writes if isinstance(write, SetRecord)])
     decision = _decide_under_locks(command, facts, locks)
     return Change(decision.result, tuple(statements_for(decision.effects, facts.counts)))
 
 
-def _decide_batch(batch: Batch, rules: int, connection: Connection) -> Change:
+def _decide_batch(batch: Batch, connection: Connection) -> Change:
     """Merge the decisions of a batch. Each sees the foreign entry counts that the earlier ones leave."""
     results: list[bytes | None] = []
     effects: list[Effect] = []
@@ -177,7 +176,7 @@ def _decide_batch(batch: Batch, rules: int, connection: Connection) -> Change:
     counts: dict[str, int] = {}
     for command in batch.commands:
         facts = PostgresFacts(connection)
-        facts.rules, facts.counts = rules, counts
+        facts.counts = counts
         try:
             decision = _decide_under_locks(command, facts, command.locks())
         except CallFSError, NeedsLock, NotReadYet:

@@ -94,7 +94,6 @@ class CommandExecutor:
     The executor of metadata commands.
 
     :param key: the prefix of all keys.
-    :param rules: returns the rules version that all nodes support.
     :param token_bytes: generates command IDs.
     :param report_fault: reports a fault that changed nothing to the operator, and returns the error for the caller.
     :param receipts: must receive every acknowledged command.
@@ -109,12 +108,10 @@ class CommandExecutor:
         store_id: str,
         token_bytes: TokenBytes,
         report_fault: FaultReporter,
-        rules: Callable[[], int],
         receipts: Receipts,
     ) -> None:
         self._receipts = receipts
         self._pool = pool
-        self._rules = rules
         self._keys = (key,)
         self._store_id = store_id
         self._token_bytes = token_bytes
@@ -185,7 +182,6 @@ class CommandExecutor:
             if view is None:
                 return None
             facts = PrefetchedFacts(view.facts_by_query)
-            facts.rules = self._rules()
             try:
                 decision = DECISIONS[type(command)](command, facts)
                 facts.guard(decision.effects)

@@ -25,12 +25,11 @@ from callfs.metadata.commands import (
     WriteRecords,
 )
 from callfs.metadata.decisions.effects import ChangeInode, Effect
-from callfs.metadata.decisions.facts import InstanceUsage, TreeFacts
+from callfs.metadata.decisions.facts import InstanceUsage
 from callfs.metadata.decisions.placement.relocate import new_blob_ids
 from callfs.metadata.decisions.root_values import locks_in
 from callfs.metadata.decisions.tree.purge import MAX_DEPTH
 from callfs.metadata.decisions.tree.replaced import REPLACED_TREES
-from callfs.metadata.features import LATEST_RULES
 from callfs.metadata.history.items import item_path
 from callfs.metadata.records import Row, SetRecord, key_range, prefix_range
 from callfs.metadata.redis.records import (
@@ -65,8 +64,6 @@ class PrefetchedFacts:
     :ivar used: the distinct queries that the decision depends on, in order of first use.
     """
 
-    rules = LATEST_RULES
-    enforces_mode = True
     # The scripts maintain the counts. A decision that did so would conflict with every write to the same directory.
     counts_foreign = False
     may_rewind = True
@@ -124,14 +121,6 @@ class PrefetchedFacts:
 
     def entries_foreign_to(self, directory_id: str, owner: str) -> int:
         """Never called, because this store maintains the counts itself."""
-        raise NotImplementedError
-
-    def tree(self, directory: str, user: str) -> TreeFacts:
-        """Never called under this version of the rules."""
-        raise NotImplementedError
-
-    def longest_path_bytes(self, directory: str) -> int:
-        """Never called under this version of the rules."""
         raise NotImplementedError
 
     def removed_entries(self, directory_id: str, limit: int) -> Sequence[Inode]:

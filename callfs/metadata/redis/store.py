@@ -136,9 +136,8 @@ class RedisStore(ServerStore):
         self._pool = pool
         self._reader = RedisQueries(pool, self._key, self.store_id, self._report_fault)
         self._commands = CommandExecutor(
-            pool, self._key, self.store_id, self._token_bytes, self._report_fault, lambda: self.rules, self.receipts
+            pool, self._key, self.store_id, self._token_bytes, self._report_fault, self.receipts
         )
-        await self._follow_level(is_known=self._is_shared)
         if not (self._is_shared or self._read_only):
             await activate_or_close(self)
 
@@ -150,7 +149,6 @@ class RedisStore(ServerStore):
     @returns_deferred
     async def close(self) -> None:
         """Wait for in-flight commands, then disconnect."""
-        self._stop_following_level()
         self._commands = None
         if self._in_flight:
             await DeferredList([_when_done(each) for each in self._in_flight])
@@ -159,7 +157,7 @@ class RedisStore(ServerStore):
             await pool.stop()
 
     @returns_deferred
-    async def _apply[R](self, command: Command[R]) -> R:
+    async def apply[R](self, command: Command[R]) -> R:
         """
         Apply a command. The change is stored when the Deferred fires.
 

@@ -3,7 +3,6 @@
 import sqlite3
 
 from callfs.metadata.commands import Activate
-from callfs.metadata.features import LATEST_RULES
 from callfs.metadata.sqlite.transaction import Transaction
 
 FORMAT_2 = 4
@@ -19,7 +18,7 @@ def is_activated(connection: sqlite3.Connection) -> bool:
 
 def activate(connection: sqlite3.Connection) -> None:
     """Switch to format 3 in the open transaction."""
-    transaction = Transaction(connection, LATEST_RULES)
+    transaction = Transaction(connection)
     transaction.apply(Activate(at=0))
     transaction.flush()
     connection.execute(f"PRAGMA user_version = {FORMAT_3}")

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from callfs import paths
-from callfs.metadata.decisions.facts import InstanceUsage, TreeFacts
+from callfs.metadata.decisions.facts import InstanceUsage
 from callfs.metadata.records import Row
 from callfs.metadata.sql import statements as sql
 from callfs.metadata.sql.rows import (
@@ -29,9 +29,7 @@ class SqliteFacts:
     counts_foreign = True
     may_rewind = False
 
-    def __init__(self, cache: TransactionCache, rules: int) -> None:
-        self.rules = rules
-        self.enforces_mode = rules > 1
+    def __init__(self, cache: TransactionCache) -> None:
         self._cache = cache
         self._ancestors_by_parent: dict[str, tuple[str, ...]] = {}
 
@@ -74,13 +72,6 @@ class SqliteFacts:
         """Return whether the directory has any entries."""
         return bool(self._cache.connection.execute(sql.ANY_CHILD, (pack_id(directory_id),)).fetchall())
 
-    def tree(self, directory: str, user: str) -> TreeFacts:
-        """Count the descendants of ``directory``, and those that ``user`` does not own."""
-        rows = self._cache.connection.execute(
-            statements.OWNERS_IN_TREE, (self._stored_id(directory), user)
-        ).fetchall()
-        return TreeFacts(*rows[0])
-
     def foreign_entries(self, directory_id: str) -> int:
         """Return the directory's foreign entry count."""
         return self._cache.foreign_entries(directory_id)
@@ -90,17 +81,6 @@ class SqliteFacts:
         self._cache.flush()
         rows = self._cache.connection.execute(sql.FOREIGN_ENTRIES, (pack_id(directory_id), owner)).fetchall()
         return int(rows[0][0])
-
-    def longest_path_bytes(self, directory: str) -> int:
-        """Return the length of the longest path below ``directory``."""
-        start = len(paths.subtree_start(directory).encode())
-        rows = self._cache.connection.execute(
-            statements.LONGEST_PATH, (start, self._stored_id(directory))
-        ).fetchall()
-        return int(rows[0][0])
-
-    def _stored_id(self, directory: str) -> bytes | str:
-        return pack_id(self.chain(directory)[-1].id)
 
     def removed_entries(self, directory_id: str, limit: int) -> Sequence[Inode]:
         """Return the first entries of a directory in a removed tree."""

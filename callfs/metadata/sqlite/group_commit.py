@@ -17,7 +17,6 @@ from callfs.metadata.commands import (
     LockPath,
     Move,
 )
-from callfs.metadata.features import LATEST_RULES
 from callfs.metadata.sqlite.disk import DatabaseDisk, has_free_pages
 from callfs.metadata.sqlite.errors import failed_before_commit_frame, is_contended, is_environmental
 from callfs.metadata.sqlite.transaction import Transaction
@@ -173,7 +172,7 @@ class GroupCommit:
             return indexes
         error = self._disk.disk_full_error()
         for index in rejected:
-            denied = Transaction(self._connection, LATEST_RULES).permission_error(commands[index])
+            denied = Transaction(self._connection).permission_error(commands[index])
             outcomes[index] = Failure(denied or error)
         return [index for index in indexes if outcomes[index] is None]
 
@@ -237,7 +236,7 @@ class GroupCommit:
             return [self._apply_with_savepoint(command) for command in commands]
 
     def _apply_batched(self, commands: Sequence[Command[Any]]) -> list[Outcome]:
-        transaction = self._current = self._resume() or Transaction(self._connection, LATEST_RULES)
+        transaction = self._current = self._resume() or Transaction(self._connection)
         transaction.prefetch(commands)
         outcomes: list[Outcome] = []
         for command in commands:
@@ -257,7 +256,7 @@ class GroupCommit:
     def _apply_with_savepoint(self, command: Command[Any]) -> Outcome:
         """Apply one command under its own savepoint."""
         self._connection.execute("SAVEPOINT command")
-        transaction = Transaction(self._connection, LATEST_RULES)
+        transaction = Transaction(self._connection)
         try:
             result = transaction.apply(command)
             transaction.flush()

@@ -180,13 +180,7 @@ _TREE = """WITH RECURSIVE tree (id, is_directory) AS (
     WHERE tree.is_directory)"""
 IN_TREE = "inode_id IN (SELECT id FROM tree)"
 REMOVE_TREE = f"{_TREE} DELETE FROM inodes WHERE id IN (SELECT id FROM tree)"
-OWNERS_IN_TREE = f"""{_TREE} SELECT count(*), count(*) FILTER (WHERE i.owner <> ?)
-    FROM tree CROSS JOIN inodes i ON i.id = tree.id"""
 """``CROSS JOIN`` fixes the join order. Otherwise, newer versions of SQLite scan all inodes."""
-LONGEST_PATH = """WITH RECURSIVE tree (id, size) AS (
-    SELECT id, ? + length(CAST(name AS BLOB)) FROM inodes WHERE parent_id = ? AND name > ''
-    UNION ALL SELECT i.id, tree.size + 1 + length(CAST(i.name AS BLOB)) FROM tree
-    JOIN inodes i ON i.parent_id = tree.id) SELECT coalesce(max(size), 0) FROM tree"""
 """The first parameter is the length in bytes of the top directory's path, including a trailing slash."""
 
 

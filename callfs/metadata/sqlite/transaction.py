@@ -19,16 +19,14 @@ from callfs.metadata.commands import (
     PostponeReplication,
     Purged,
     PurgeLinks,
-    TakeApart,
 )
-from callfs.metadata.decisions.effects import Retention
-from callfs.metadata.decisions.table import DECISIONS, LEGACY_DECISIONS
+from callfs.metadata.decisions.table import DECISIONS
 from callfs.metadata.sql import statements as sql
-from callfs.metadata.sql.rows import LOCAL_KIND, unpack_id
+from callfs.metadata.sql.rows import unpack_id
 from callfs.metadata.sqlite import queries, statements
 from callfs.metadata.sqlite.effects import EFFECTS
 from callfs.metadata.sqlite.facts import SqliteFacts
-from callfs.metadata.sqlite.rows import REMOVED, ROOT
+from callfs.metadata.sqlite.rows import ROOT
 from callfs.metadata.sqlite.transaction_cache import MAX_CACHED_PATHS, TransactionCache
 
 # ruff: noqa: S608 -- statements are built only from constants and "?" placeholders
@@ -59,14 +57,11 @@ class Transaction:
     After a commit, the object can serve the next transaction, provided that nothing else has changed the database.
 
     :param connection: a connection with an open transaction.
-    :param rules: the rules version; see :class:`callfs.metadata.decisions.facts.Facts`.
     """
 
-    def __init__(self, connection: sqlite3.Connection, rules: int = 7) -> None:
+    def __init__(self, connection: sqlite3.Connection) -> None:
         self._cache = TransactionCache(connection)
-        self._facts = SqliteFacts(self._cache, rules)
-        self._decisions = DECISIONS if rules >= 3 else LEGACY_DECISIONS
-        self._handlers = _MAINTENANCE_HANDLERS if rules >= 3 else _LEGACY_HANDLERS
+        self._facts = SqliteFacts(self._cache)
         self._applied = 0
 
     @property
@@ -95,10 +90,10 @@ class Transaction:
             self._cache.invalidate()
         self._applied += 1
         kind = type(command)
-        handler = self._handlers.get(kind)
+        handler = _MAINTENANCE_HANDLERS.get(kind)
         if handler is not None:
             return handler(self._cache, command)
-        decision = self._decisions[kind](command, self._facts)
+        decision = DECISIONS[kind](command, self._facts)
         for effect in decision.effects:
             EFFECTS[type(effect)](self._cache, effect)
         return decision.result
@@ -110,8 +105,8 @@ class Transaction:
         A full store reports that error first, because a lack of space starts a purge of the history.
         """
         try:
-            if type(command) not in self._handlers:
-                self._decisions[type(command)](command, self._facts)
+            if type(command) not in _MAINTENANCE_HANDLERS:
+                DECISIONS[type(command)](command, self._facts)
         except Exception as error:
             return error if isinstance(error, PermissionDenied) else None
         return None
@@ -161,19 +156,6 @@ def purge_tree(
         else:
             break
     return count
-
-
-def _purge_removed_trees(cache: TransactionCache, command: TakeApart) -> Purged:
-    retention = Retention(command.at, command.garbage_not_before_at)
-    statement = statements.queue_garbage(sql.OF_INODE)
-
-    def remove(ids: Sequence[tuple[bytes | str]]) -> None:
-        times = (LOCAL_KIND, retention.local_at, retention.remote_at)
-        cache.connection.executemany(statement, [(*times, *id_) for id_ in ids])
-        for delete_statement in _CLEAR_INODE:
-            cache.connection.executemany(delete_statement, ids)
-
-    return Purged(purge_tree(cache.connection, REMOVED, command.limit, remove))
 
 
 def _purge_links(cache: TransactionCache, command: PurgeLinks) -> Purged:
@@ -238,5 +220,3 @@ _MAINTENANCE_HANDLERS = frozendict[type[Command[Any]], Callable[[TransactionCach
         ClearImport: _clear_import,
     }
 )
-_LEGACY_HANDLERS = _MAINTENANCE_HANDLERS | {TakeApart: _purge_removed_trees}
-"""Before rules version 3, a purge had no decision. Raft nodes still replay such entries."""

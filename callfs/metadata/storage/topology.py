@@ -8,7 +8,6 @@ from functools import lru_cache
 
 import msgspec
 
-from callfs.metadata.features import Feature
 from callfs.metadata.records import RecordKind
 from callfs.metadata.storage.policy import DEFAULT_MIN_SURVIVE, StoragePolicy
 from callfs.metadata.system_attributes import TOPOLOGY, with_attribute
@@ -89,11 +88,6 @@ class NodeReport(msgspec.Struct, frozen=True):
     def available_bytes(self) -> int | None:
         """The space that uploads can get, at the expense of the history if necessary."""
         return None if self.free_bytes is None else self.free_bytes + self.reclaimable_bytes
-
-
-def supported_level(report: NodeReport) -> int:
-    """Return the level that a node supports. Releases before format 5 do not report one."""
-    return report.level if isinstance(report.level, int) else int(Feature.FORMAT_4)
 
 
 NODE_REPORTS = RecordKind("node", NodeReport)

@@ -157,7 +157,7 @@ class Restore:
                 return
             self._require_importable()
             self._fills_bucket = await self._should_fill_bucket(is_live=False)
-            await new.begin(required_feature=self._inventory.reader.required_feature)
+            await new.begin()
         except (Conflict, CommandFailed, KeysUnusable) as error:
             if target is not None:
                 target.abandon()

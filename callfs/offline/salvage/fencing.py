@@ -21,17 +21,11 @@ from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import CallFSError
 from callfs.ids import blob_created_at, key_number, new_blob_id, with_key_number
 from callfs.metadata.commands import Condemn
-from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import BlobRef, Inode, S3Placement
 from callfs.runtime.written_file import set_written_path
 from callfs.storage.content.copy_blob import iter_chunks
-
-
-def fences_disks(store: IMetadataStore) -> bool:
-    """Return whether adopted blobs on disks are condemned. Version 0.4.0 takes such a blob for corruption."""
-    return store.may_rewind and store.supports(Feature.FORMAT_5)
 
 
 @dataclass(frozen=True)
@@ -48,11 +42,7 @@ class Fence:
         if not self.store.may_rewind or damaged_ids(file):  # no writer outlives the restore of another store
             await create(file.blob)
             return True
-        pieces = [
-            each
-            for each in file.blob.stored_blobs()
-            if isinstance(each.placement, S3Placement) or fences_disks(self.store)
-        ]
+        pieces = list(file.blob.stored_blobs())
         condemned = await self.store.apply(Condemn(at=at, blob_ids=tuple(each.id for each in pieces)))
         if len(condemned.ids) < len(pieces):
             return False

@@ -26,12 +26,12 @@ from callfs.jobs.rewinds.alarm import restore_keys
 from callfs.metadata.commands import CreateFile
 from callfs.metadata.export_format import InodeRecord
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.metadata.storage.layout import BUCKET, location_of
+from callfs.metadata.storage.layout import location_of
 from callfs.model import ROOT_INODE_ID, BlobRef, Principal
 from callfs.offline.generation import name_for
 from callfs.offline.reporting import CommandFailed, Environment
 from callfs.offline.salvage.directories import AdoptedDirectories
-from callfs.offline.salvage.fencing import Fence, fences_disks
+from callfs.offline.salvage.fencing import Fence
 from callfs.offline.salvage.reassembly import reassemble
 from callfs.offline.salvage.recovered_tree import RECOVERED, RecoveredTree
 from callfs.offline.salvage.survey import MAX_READ_BYTES, BlobSource
@@ -69,11 +69,6 @@ async def adopt_unclaimed(
     :param call: runs a function on the reactor thread, and waits for its result.
     :param bucket: the bucket, if it is a source.
     """
-    if store.may_rewind and not fences_disks(store) and sources.keys() - {BUCKET}:
-        environment.report.warn(
-            "Not all nodes are upgraded, so a stalled upload could still delete an adopted file's content. "
-            "Stop any running nodes before you start those with a disk."
-        )
     await _record_keys(store, environment, sources.values())
     is_held, tree, now = await held_blobs(store), RecoveredTree(sources), environment.now()
     await environment.in_thread(
@@ -193,6 +188,6 @@ async def _create_file(store: IMetadataStore, record: InodeRecord, path: str, no
             content=record.content,
             mode=inode.mode,
             mtime=inode.mtime,
-            is_adopted=fences_disks(store),
+            is_adopted=store.may_rewind,
         )
     )

@@ -8,12 +8,11 @@ import msgspec
 from msgspec.structs import replace
 
 from callfs.backends.blob_batch import MAX_BATCHED_BYTES
-from callfs.errors import BadRequest, PeerUnavailable, ServiceUnavailable
+from callfs.errors import BadRequest, PeerUnavailable
 from callfs.metadata.decisions.instances import draining_in
-from callfs.metadata.features import Feature
 from callfs.metadata.storage.layout import BUCKET, Layout, location_of
 from callfs.metadata.storage.policy import StoragePolicy, own_policy, policy_of
-from callfs.metadata.storage.stored import COPIES, S3, Goal, coded_form, form_of, shard_counts, stored_of
+from callfs.metadata.storage.stored import S3, Goal, coded_form, form_of, shard_counts, stored_of
 from callfs.metadata.storage.topology import topology_of
 from callfs.model import INLINE, MAX_SHARDS, BlobRef, ErasurePlacement, Inode
 from callfs.storage.cluster_state import recent_cluster
@@ -134,8 +133,6 @@ def coded_placement(context: StorageContext, coding: Coding) -> ErasurePlacement
     settings = context.settings.erasure
     if not settings.enabled:
         raise BadRequest("erasure coding isn't available on this server; omit the erasure coding options")
-    if not context.metadata.supports(Feature.FORMAT_2):
-        raise ServiceUnavailable("erasure coding is unavailable until all nodes of the cluster are upgraded")
     data_shards = coding.data_shards or settings.data_shards
     parity_shards = coding.parity_shards or settings.parity_shards
     if data_shards + parity_shards > MAX_SHARDS:
@@ -159,8 +156,6 @@ async def plan_blob(
     requested = _requested_goal(context, request, old)
     # Content of unknown length is stored whole under a policy. The command knows its size, and sets the goal.
     goal = policy.goal_of_write(requested, stored_of(existing).goal if existing and old else None, size or 0)
-    if old is not None and not context.metadata.supports(Feature.FORMAT_3):
-        goal = replace(goal, form=form_of(old))
     counts = shard_counts(goal.form)
     cluster = await recent_cluster(context, chain[0], needs_others=counts is not None)
     first = (*goal.nodes, *([] if old is None else map(location_of, old.copies())), context.settings.instance_id)
@@ -172,8 +167,6 @@ async def plan_blob(
         targets = _shard_targets(cluster, goal, request, nodes[:healthy] or nodes)
         if goal.is_pinned or (may_code and _are_shards_enough(cluster, goal, targets, nodes[:healthy])):
             return ShardsPlan(goal=requested, placement=placement, targets=targets)
-    if old is not None and not context.metadata.supports(Feature.FORMAT_3):
-        nodes, healthy = ([location_of(old)], 1) if goal.form == COPIES else (nodes, healthy)
     return _copies_plan(
         context,
         path,
@@ -227,7 +220,7 @@ def _automatic_form(context: StorageContext, request: PlacementRequest) -> str |
     Content of unknown length is assumed to be large. Content too large for the shard layout is stored whole.
     """
     settings = context.settings.erasure
-    if not settings.enabled or not settings.automatic or not context.metadata.supports(Feature.FORMAT_2):
+    if not settings.enabled or not settings.automatic:
         return None
     if request.backend is not None or request.coding is not None:
         return None

@@ -8,7 +8,6 @@ from twisted.internet.defer import Deferred, gatherResults
 from callfs.backends.interfaces import BlobMissing
 from callfs.backends.labels import ILabelingBackend, ShardLabel
 from callfs.errors import CallFSError, PeerUnavailable
-from callfs.metadata.features import Feature
 from callfs.metadata.storage.stored import written_at
 from callfs.model import ErasurePlacement, Inode, LocalPlacement, Shard
 from callfs.runtime.deferreds import returns_deferred, with_timeout
@@ -48,7 +47,7 @@ async def label_shards(context: StorageContext, inode: Inode, only: Container[st
     :param only: the IDs of the shards to label, or ``None`` for all.
     """
     # Nodes that predate format 3 lack the route.
-    if inode.blob is None or not context.metadata.supports(Feature.FORMAT_3):
+    if inode.blob is None:
         return
     on_disks = [shard for shard in inode.blob.shards if isinstance(shard.placement, LocalPlacement)]
     await gatherResults(

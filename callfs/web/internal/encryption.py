@@ -12,7 +12,6 @@ from callfs.errors import Conflict, StartupError
 from callfs.fs.filesystem import Filesystem
 from callfs.jobs.encryption import rewrite, survey
 from callfs.metadata.commands import SetEncryption
-from callfs.metadata.features import Feature, require
 from callfs.metadata.storage.encryption import encryption_of
 from callfs.storage.cluster_state import read_root
 from callfs.web.bodies import JsonBody
@@ -95,7 +94,6 @@ class EncryptionResource:
     @route(router, f"{_BASE}/keys", methods=("POST",), access=Access.INTERNAL)
     async def load_keys(self, request: Request) -> Response:
         """Read this node's key file again, and return its fingerprints."""
-        require(self._context.metadata, Feature.FORMAT_4, "encryption")
         return self._respond(request, fingerprints=await _explained(self._node.load()))
 
     @route(router, f"{_BASE}/mark", methods=("POST",), access=Access.INTERNAL)

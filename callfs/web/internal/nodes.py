@@ -7,14 +7,13 @@ from typing import Annotated
 import msgspec
 from klein import Klein
 
-from callfs.errors import BadRequest, NotFound, ServiceUnavailable
+from callfs.errors import BadRequest, NotFound
 from callfs.fs.filesystem import Filesystem
 from callfs.jobs.backup_lease import BACKUP_LEASES, release_lease, renew_lease
 from callfs.jobs.departures import has_departed
 from callfs.jobs.redundancy import drain, scans
 from callfs.jobs.redundancy.description import describe_disk
 from callfs.metadata.decisions.instances import draining_in
-from callfs.metadata.features import Feature, accepts_node_tokens
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import BlobPlacement, LocalPlacement, S3Placement
 from callfs.storage.cluster_state import read_registrations, read_root
@@ -100,7 +99,7 @@ class NodeResource:
                 "instance_id": node.id,
                 "url": node.api_endpoint,
                 "last_seen_at": rfc3339(node.last_seen_at),
-                "takes_token": node.root_id is None and accepts_node_tokens(self._metadata),
+                "takes_token": node.root_id is None,
                 "draining": node.id in draining,
                 **describe_disk(cluster, node.id),
             }
@@ -167,8 +166,6 @@ class NodeResource:
     @route(router, "/v1/internal/backup-lease", methods=("POST",), access=Access.INTERNAL)
     async def backup_lease(self, request: Request, body: _BackupLeaseBody) -> Response:
         """Acquire, renew or release the lease with which a cluster backup pauses garbage collection."""
-        if not self._metadata.supports(Feature.FORMAT_3):
-            raise ServiceUnavailable("some nodes cannot pause garbage collection; upgrade all nodes first")
         await (renew_lease if body.held else release_lease)(self._metadata, body.name, body.at)
         # Raft can acknowledge a command before it is in this node's database, which the backup reads next. A read
         # waits until it is.

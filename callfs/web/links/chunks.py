@@ -170,8 +170,6 @@ class LinkChunkResource:
         length = tus.parse_byte_count("Upload-Length", request.header("upload-length"))
         if length > self._max_upload_bytes:
             raise PayloadTooLarge(f"the upload exceeds the limit of {size_text(self._max_upload_bytes)}")
-        if not self._filesystem.links.accepts_chunks:
-            raise Conflict("uploads in chunks need all nodes to be upgraded; send the file in one request")
         self._filesystem.links.check_available(found)
         spec, path = self._whole.target_of(request, found)
         mark, uses = _mark(found), found.link.terms.max_uses

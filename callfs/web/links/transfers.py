@@ -6,11 +6,11 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from callfs.errors import BadRequest, LinkExpired, LinkNotFound, LinkUsed, NotAFile, ServiceUnavailable
+from callfs.errors import BadRequest, LinkExpired, LinkNotFound, LinkUsed, NotAFile
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.links.use import LinkUse
 from callfs.fs.types import FoundLink, OpenFile
-from callfs.model import UNLIMITED_USES, ByteRange, Delivery, Inode, LinkKind
+from callfs.model import ByteRange, Delivery, Inode, LinkKind
 from callfs.telemetry.metrics import Metrics
 from callfs.web.links.gate import FAILURE_STATUS, NO_STORE, is_embedded
 from callfs.web.links.guard import masked_errors
@@ -63,11 +63,6 @@ class LinkTransfers:
             # A waiting download holds neither content nor a use.
             if await file_download.reserve_memory(request, self._filesystem, inode):
                 found = await self._links.find(request.captured["token"])
-            if not self._links.counts_uses:
-                opened = await self._filesystem.redeem_link(request.captured["token"])
-                self._metrics.link_consumed("success")
-                body = file_download.full_body(opened)
-                return Response(headers=self._headers(opened.inode), body=body, policy=Policy.STORED)
             return await self._send_file(request, found)
         except (LinkNotFound, LinkExpired, LinkUsed) as error:
             self._metrics.link_consumed(FAILURE_STATUS[type(error)])
@@ -76,8 +71,6 @@ class LinkTransfers:
     async def _send_thumbnail(self, request: Request, found: FoundLink, inode: Inode) -> Response:
         """Send a thumbnail. It reveals the content, so it counts as a use, unless the client has it already."""
         self._links.check_available(found)
-        if found.link.terms.max_uses != UNLIMITED_USES and not self._links.counts_uses:
-            raise ServiceUnavailable("thumbnails cannot be counted until all nodes have been upgraded")
         request.audit.path, request.audit.link_of = inode.path, found.link.created_by
         response = await ThumbnailRead(self._filesystem, request, inode, Via.LINK).response()
         if response.body and (use := await self._links.begin_use(found)) is not None:
@@ -140,8 +133,6 @@ class LinkTransfers:
     def _headers(self, inode: Inode) -> dict[str, str]:
         """Return the response headers for a file. They forbid caching."""
         own = {"Content-Disposition": ATTACHMENT.header(name_of(inode))}
-        if not self._links.counts_uses:
-            own["Accept-Ranges"] = "none"
         public = {
             name: value
             for name, value in representation.file_headers(inode, "").items()

@@ -112,8 +112,7 @@ class InvitationResource:
         """Get the user whom a token invites, without using it up."""
         with self._attempts.counted(request.client_address):
             name, user = await self._accounts.invitations.find(body.token)
-        display_name = user.display_name if self._accounts.display_names.are_available else UNSET
-        return _InvitedUser(name, user.second_factor is not None, display_name)
+        return _InvitedUser(name, user.second_factor is not None, user.display_name)
 
     @route(router, "/v1/login/invitation/accept", methods=("POST",), access=Access.PUBLIC, status=201)
     @Operation(

@@ -103,8 +103,6 @@ class S3FrontEnd(FrontEnd):
             return verdict
         if head.body_length == 0 and "expect" in head.headers:
             incoming.body.request()  # without 100 Continue, older botocore misreads the connection's next response
-        filesystem = services.filesystem
-        filesystem.buckets.check_available()
         address = keys.address_of(head.host, head.path, services.settings.domains)
         cross_origin: Mapping[str, str] = {}
         if head.method == "OPTIONS":

@@ -125,7 +125,7 @@ class LocalUploads:
 
     @property
     def _creates_shared(self) -> bool:
-        return not self._uploads.has_disk and self._shared.is_available
+        return not self._uploads.has_disk
 
     async def describe(self, principal: Principal, of_everyone: bool) -> list[Upload]:
         """Return the JSON entries of the unfinished uploads, including all shared and multipart uploads."""

@@ -98,7 +98,7 @@ def put_directory_marker(command: PutDirectoryMarker, facts: Facts) -> Decision:
     if (old := lookup.inode) is None or not old.is_directory:
         return _with_headers(create_directory(command, facts), command.headers)
     new = _as_marker(old, command.headers or None)
-    if facts.rules >= 4 and new == with_attribute(old, IMPORTED, None):
+    if new == with_attribute(old, IMPORTED, None):
         new = old  # no client can send the mark of an import, so it is no difference
     # Clients write the markers of all parents before each upload, which must work for anyone who may upload.
     if new == with_attribute(old, IMPLICIT, None):

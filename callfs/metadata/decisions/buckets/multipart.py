@@ -137,7 +137,7 @@ def put_part(command: PutPart, facts: Facts) -> Decision:
         path=command.path,
         parent_id=item.id,
         type=InodeType.FILE,
-        mode=FILE_MODE if command.mode is None or facts.rules < 4 else command.mode,
+        mode=FILE_MODE if command.mode is None else command.mode,
         owner=item.owner,
         mtime=command.at,
         ctime=command.at,
@@ -153,7 +153,7 @@ def put_part(command: PutPart, facts: Facts) -> Decision:
         effects += changes.record(facts, ChangeKind.DELETE, command.at, principal.user, (old, ()), None)
     effects.append(AddInode(part, command.content))
     effects += changes.record(facts, ChangeKind.CREATE, command.at, principal.user, None, (part, ()))
-    if facts.rules >= 6 and principal.key_id != state.last_key_id:
+    if principal.key_id != state.last_key_id:
         state = replace(state, continued_by=principal.key_id or "")
     counted = with_attribute(item, UPLOAD, replace(state, parts=state.parts + growth).encode())
     retained = retained_of(item)

@@ -196,12 +196,12 @@ def _delete_version(command: DeleteObject, target: _Target, lookup: PathLookup, 
             raise access.refusal(Level.MANAGE, command.path, f"deleting a version of {command.path} needs manage")
         _check_not_locked(command, file)
     _check_conditions(command, file)
-    if file is None and record is not None and facts.rules >= 4:
+    if file is None and record is not None:
         _check_marker(command, record)
     is_live = lookup.inode is not None and not lookup.inode.is_directory
     if file is not None and record is not None:
         ancestors = directories_above(lookup.chain, command.path)
-        return demote_version(facts, command.at, actor_of(facts.rules, command.principal), file, ancestors)
+        return demote_version(facts, command.at, actor_of(command.principal), file, ancestors)
     if record is None:
         older = _newest(facts, command.path, 1)
         if older and older[0].file is not None:
@@ -249,7 +249,7 @@ def _promote(command: DeleteObject, version: Version, lookup: PathLookup, facts:
     )
     check_destination_locks(move, lookup, facts)
     file = with_new_period(file, version.at, command.at)
-    file, fate = _as_successor(facts, file, item, lookup) if facts.rules >= 4 else (file, ())
+    file, fate = _as_successor(facts, file, item, lookup)
     _, effects = move_effects(move, file, hidden, lookup, facts, replaced_as=Kind.DELETED)
     return (*effects, *fate, *drop_version(version.path, version.position))
 

@@ -44,7 +44,7 @@ _MAX_PERIODS = 16
 
 def trace_removal(facts: Facts, at: int, actor: Actor, chain: Sequence[Inode]) -> list[Effect]:
     """Return the effects that record the permanent deletion of the last inode of a chain."""
-    if facts.rules < 4 or not (keep := max(rule_of(chain, at).keep, rule_of(chain[:-1], at).keep)):
+    if not (keep := max(rule_of(chain, at).keep, rule_of(chain[:-1], at).keep)):
         return []
     nameless = _NamelessTraces(facts, Cause.ERASED, at)
     retained = retained_at(chain, Kind.DELETED, at, actor, at + keep * SECOND)
@@ -55,8 +55,6 @@ def trace_removal(facts: Facts, at: int, actor: Actor, chain: Sequence[Inode]) -
 def trace_purge(command: Purge, chains: Sequence[Sequence[Inode]], facts: Facts) -> list[Effect]:
     """Return the effects that record the unexpired entries among those at the ends of some hidden chains."""
     at, is_requested = command.at, command.reason is PurgeReason.REQUESTED
-    if facts.rules < 4:
-        return []
     chains = [chain for chain in chains if retained_of(chain[ITEM_DEPTH]).expires_at > at]
     chains = [chain for chain in chains if not is_unfinished(chain[ITEM_DEPTH])]  # no recovery would miss them
     effects: list[Effect] = []

@@ -15,7 +15,7 @@ from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
 from callfs.metadata.decisions.tree.replaced import replaced_retention, replaced_tree_mark
 from callfs.metadata.feed import ChangeKind
-from callfs.metadata.history.access import access_to_item, place_by_rules
+from callfs.metadata.history.access import access_to_item
 from callfs.metadata.history.items import (
     HIDDEN_DIRECTORIES,
     ITEM_DEPTH,
@@ -26,6 +26,7 @@ from callfs.metadata.history.items import (
     retained_of,
     unindex_item,
 )
+from callfs.metadata.history.places import locate
 from callfs.metadata.system_attributes import RETAINED, with_attribute
 from callfs.model import FIRM_ID, ROOT_USER, Inode
 
@@ -96,7 +97,7 @@ def _is_permitted(command: Purge, chain: Sequence[Inode], facts: Facts) -> bool:
         return False
     if command.reason is not PurgeReason.REQUESTED:
         return True
-    place = place_by_rules(facts, facts.rules, chain[ITEM_DEPTH:])
+    place = locate(facts, chain[ITEM_DEPTH:])
     access = None if command.principal is None else access_to_item(command.principal, place)
     return access is not None and access.may_destroy(facts.foreign_entries(inode.id) if inode.is_directory else 0)
 

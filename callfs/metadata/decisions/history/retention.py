@@ -166,8 +166,7 @@ def demote_version(facts: Facts, at: int, actor: Actor, item: Inode, ancestors: 
     """Return the effects that turn a noncurrent version into a deleted file. Without a ``keep``, it has expired."""
     retained = retained_of(item)
     former = replace(item, id=retained.file_id, path=retained.path)
-    if facts.rules >= 4:
-        former = with_new_period(former, retained.at, at)  # it has not been the content of its path since then
+    former = with_new_period(former, retained.at, at)  # it has not been the content of its path since then
     deleted, index = _as_item(facts, former, item.id, ancestors, rule_of(ancestors, at), Kind.DELETED, at, actor)
     moved = changes.record(facts, ChangeKind.MOVE, at, actor.user, (item, ()), (deleted, ()))
     return [ChangeInode(deleted), *drop_version(retained.path, retained.position), *index, *moved]
@@ -181,7 +180,7 @@ def current_position(facts: Facts, file: Inode) -> str:
 
 def has_hidden_directories(facts: Facts) -> bool:
     """Return whether the store has ever had a ``keep``, a versioned bucket or a multipart upload."""
-    return facts.rules >= 3 and len(facts.chain(HISTORY_PATH)) > 1
+    return len(facts.chain(HISTORY_PATH)) > 1
 
 
 def _as_item(

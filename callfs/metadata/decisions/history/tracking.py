@@ -47,10 +47,10 @@ _MAX_CHECKED_PATHS = 3
 
 def trace_departure(facts: Facts, at: int, actor: Actor, chain: Sequence[Inode]) -> Sequence[Effect]:
     """Return the effects that record that the last inode of a chain is moved away."""
-    if facts.rules < 4 or not (keep := max(rule_of(chain, at).keep, rule_of(chain[:-1], at).keep)):
+    if not (keep := max(rule_of(chain, at).keep, rule_of(chain[:-1], at).keep)):
         return ()
     retained = retained_at(chain, Kind.DELETED, at, actor, at + keep * SECOND)
-    keeps_acl = facts.rules >= 5 and len(chain) > 2 and has_public_acl(chain)
+    keeps_acl = len(chain) > 2 and has_public_acl(chain)
     return add_trace(Cause.MOVED, at, with_inherited_gaps(chain[-1], chain[:-1]), retained, keeps_acl=keeps_acl)
 
 
@@ -70,8 +70,6 @@ def track_move(
     :param ancestors: the existing ancestors of the destination, root first.
     """
     inode, old = chain[-1], lineage_of(chain[-1])
-    if facts.rules < 4:
-        return old, ()
     former = _with_history(facts, known_paths(chain, inode.path), inode.is_directory)
     if not former and old is NO_LINEAGE and not rule_of(chain, at).keep and not rule_of(ancestors, at).keep:
         return old, ()
@@ -105,7 +103,7 @@ def _arrivals(at: int, inode: Inode, destination: str, former: Sequence[str]) ->
 
 def track_privacy(facts: Facts, old: Inode, new: Inode, ancestors: Sequence[Inode]) -> Sequence[Effect]:
     """Return the effects that remember whether an inode with history is closed."""
-    if facts.rules < 4 or not (old.mode ^ new.mode) & OTHERS_MAY_READ:
+    if not (old.mode ^ new.mode) & OTHERS_MAY_READ:
         return ()
     has_history = (
         (versioning_of(ancestors) is not None and not new.is_directory)
@@ -134,7 +132,7 @@ def track_save(
     is_replaced, own = predecessor.path == successor.path, lineage_of(successor)
     # A file that has had a life of its own keeps it, and only replaces the other.
     is_new = not own.paths and own.document_id is None and at < successor.created_at + SAVE_SECONDS * SECOND
-    if facts.rules < 4 or not is_new or predecessor.parent_id != successor.parent_id:
+    if not is_new or predecessor.parent_id != successor.parent_id:
         return successor, ()
     successor, effects = join_document(facts, at, predecessor, successor, ancestors, was_renamed=not is_replaced)
     if effects and not is_replaced:
@@ -162,9 +160,7 @@ def join_document(
     stay = old.earlier_stay if was_renamed and old.earlier_stay else stay_of(predecessor)
     # The paths of drafts come first, so that they never displace those of the document.
     former = newest_paths(each for each in (*lineage_of(successor).paths, *old.paths) if each != successor.path)
-    drafts = (
-        _fate_of_drafts(successor, ancestors) if facts.rules >= 5 and document_id(successor) != document else ()
-    )
+    drafts = _fate_of_drafts(successor, ancestors) if document_id(successor) != document else ()
     successor = with_lineage(successor, Lineage(Stay(at, stay.document_since), None, former, document))
     successor = as_saved(successor, predecessor, at)
     return successor, [*drafts, *record_fate(document, successor, ancestors)]

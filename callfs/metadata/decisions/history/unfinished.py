@@ -13,7 +13,6 @@ from callfs.metadata.decisions.history.retention import hidden_directory_effects
 from callfs.metadata.decisions.placement.goals import with_written_goal
 from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.lookup import new_directory
-from callfs.metadata.features import Feature
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.authors import actor_of, as_created
 from callfs.metadata.history.items import unfinished_path
@@ -41,11 +40,6 @@ class KeepUnfinished(CreateFile, omit_defaults=True, frozen=True, kw_only=True, 
 
     target_id: str = ""
 
-    since = Feature.FORMAT_5
-
-    def required_feature(self) -> Feature:
-        return Feature.FORMAT_5
-
 
 def keep_unfinished(command: KeepUnfinished, facts: Facts) -> Decision:
     """Decide :class:`KeepUnfinished`."""
@@ -68,7 +62,7 @@ def keep_unfinished(command: KeepUnfinished, facts: Facts) -> Decision:
     )
     file = with_written_goal(command, file, None, ancestors)
     keep = min(rule_of(ancestors, at).keep or DEFAULT_KEEP, MAX_KEEP)
-    actor = actor_of(facts.rules, command.principal)
+    actor = actor_of(command.principal)
     file = as_created(file, actor, ancestors)
     item = new_item(facts, (*ancestors, file), Rule(keep, overwrites=False, is_firm=False), actor)
     item = with_attribute(item, UNFINISHED, command.target_id or item.id)

@@ -132,4 +132,4 @@ def _drop_null_version(
     if null.file is None:
         return drop_version(path, null.position)
     item = item_chain(facts, null)[-1]
-    return demote_version(facts, at, actor_of(facts.rules, principal), item, directories_above(live, path))
+    return demote_version(facts, at, actor_of(principal), item, directories_above(live, path))

@@ -187,7 +187,7 @@ def create_directory(command: CreateDirectory, facts: Facts) -> Decision:
     check_may_create(lookup.access, command.path)
     _check_name_unlocked(command, lookup, facts)
     check_preconditions(None, command.preconditions)
-    actor = actor_of(facts.rules, command.principal)
+    actor = actor_of(command.principal)
     effects, parent_id = new_parents(facts, lookup, command.parent_ids, actor, command.at)
     inode = new_directory(command.path, command.inode_id, parent_id, command.principal.user, command.at)
     inode = as_created(inode, actor, lookup.ancestors)
@@ -230,7 +230,7 @@ def _foreign_count_effects(facts: Facts, lookup: PathLookup, owner: str) -> tupl
 
 def _new_file(command: CreateFile | PutFile, lookup: PathLookup, facts: Facts) -> Decision:
     _check_not_condemned(command.blob, facts, isinstance(command, CreateFile) and command.is_adopted)
-    actor = actor_of(facts.rules, command.principal)
+    actor = actor_of(command.principal)
     effects, parent_id = new_parents(facts, lookup, command.parent_ids, actor, command.at)
     inode = Inode(
         id=command.inode_id,
@@ -295,7 +295,7 @@ def _replace_content(command: PutFile, old: Inode, old_blob: BlobRef, lookup: Pa
     retention = replaced_retention(facts, command.at, command.garbage_not_before_at)
     replication = replication_effects(command.blob.id, inode.id, command.replicate, command.at)
     heir, retaining = None, list[Effect]()
-    rule, actor = rule_of(lookup.ancestors, command.at), actor_of(facts.rules, command.principal)
+    rule, actor = rule_of(lookup.ancestors, command.at), actor_of(command.principal)
     if rule.keep and actor.credential:
         inode = with_edits(inode, next_edit(old, actor, command.at))
     if rule.overwrites or outlives_replacement(lookup.ancestors, old):

@@ -25,7 +25,6 @@ from callfs.metadata.decisions.namespace.members import check_owners_grants, sha
 from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.lookup import check_may_manage, existing_entry
 from callfs.metadata.decisions.tree.publishing import blocked, check_may_publish
-from callfs.metadata.features import Feature
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.reader_periods import with_reader_periods
 from callfs.metadata.records import SEPARATOR, DropRecords, RecordKind, key_range
@@ -61,11 +60,6 @@ class SetAccess(Command[Inode], omit_defaults=True, frozen=True, kw_only=True, t
     managers_may_publish: bool = False
     ends_publication: bool = False
 
-    since = Feature.FORMAT_3
-
-    def required_feature(self) -> Feature:
-        return Feature.FORMAT_4 if self.managers_may_publish or self.ends_publication else self.since
-
     def locks(self) -> tuple[str, ...]:
         return (self.path, *(f"grants of {subject}" for subject in {*self.grants, USER + self.principal.user}))
 
@@ -81,7 +75,7 @@ def set_access(command: SetAccess, facts: Facts) -> Decision:
     changes_only_grants = command.others_may_create is None and not (
         command.inherit_others_may_create or command.ends_publication
     )
-    if facts.rules >= 5 and changes_only_grants and shares_as_owner(access):
+    if changes_only_grants and shares_as_owner(access):
         check_owners_grants(access, command.grants, facts)
     else:
         check_may_manage(access, facts, "access")
@@ -102,7 +96,7 @@ def set_access(command: SetAccess, facts: Facts) -> Decision:
                 f"{subject} already has grants on {MAX_GRANTS_PER_SUBJECT} directories; share a parent instead"
             )
         effects.append(index(directory, subject))
-    changed = with_reader_periods(facts.rules, directory, changed, ancestors, command.at)
+    changed = with_reader_periods(directory, changed, ancestors, command.at)
     changed = replace(changed, ctime=command.at, generation=directory.generation + 1)
     appends = changes.record(
         facts,

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from callfs import paths
 from callfs.errors import BadRequest, NotADirectory, PermissionDenied
 from callfs.metadata.commands import SetDirectory
-from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect, MarkFormat
+from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.retention import hidden_directory_effects
 from callfs.metadata.decisions.tree.lookup import check_may_manage, existing_entry
@@ -40,7 +40,7 @@ def set_directory(command: SetDirectory, facts: Facts) -> Decision:
     needs_admin = command.storage != NO_POLICY or command.unset or command.child_quota
     if not command.principal.is_admin and (needs_admin or (command.quota and not is_delegated)):
         refusal = "only administrators may change a storage policy or a quota"
-        if facts.rules >= 7 and not needs_admin:
+        if not needs_admin:
             refusal += ", except that manage on a directory with a child quota covers its subdirectories' quotas"
         raise PermissionDenied(refusal)
     access = existing_entry(facts, command.path, command.principal)
@@ -61,7 +61,6 @@ def set_directory(command: SetDirectory, facts: Facts) -> Decision:
         effects += index_child_quota(changed)
     if command.sharing is not UNSET:
         changed = with_attribute(changed, SHARING_ATTRIBUTE, command.sharing and command.sharing.value)
-        effects.append(MarkFormat(5))
     if changed == directory:
         return Decision(directory)
     changed = replace(changed, ctime=command.at, generation=directory.generation + 1)
@@ -98,6 +97,6 @@ def _with_changed_history(command: SetDirectory, access: Access, facts: Facts) -
     new = old.changed(directory.path, command.history, command.unset_history, command.at)
     changed, ancestors = with_history(directory, new), access.chain[:-1]
     was_off = not rule_of(access.chain, command.at).keep
-    if facts.rules >= 4 and was_off and rule_of((*ancestors, changed), command.at).keep:
+    if was_off and rule_of((*ancestors, changed), command.at).keep:
         changed = with_attribute(changed, KEPT_SINCE, str(command.at))
     return changed, hidden_directory_effects(facts, command.at) if new.keep else []

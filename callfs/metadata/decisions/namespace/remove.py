@@ -1,7 +1,5 @@
 """The decision for ``Remove``."""
 
-from typing import cast
-
 from callfs import paths
 from callfs.errors import BadRequest, DirectoryNotEmpty, PermissionDenied
 from callfs.metadata.buckets.versioning import outlives_replacement, versioning_of
@@ -11,11 +9,10 @@ from callfs.metadata.decisions.effects import (
     DetachTree,
     Effect,
     RemoveInode,
-    RemoveTree,
     Retention,
     TouchDirectory,
 )
-from callfs.metadata.decisions.facts import Facts, FactsForRules1
+from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.losses import trace_removal
 from callfs.metadata.decisions.history.protection import (
     check_guards_no_versions,
@@ -63,7 +60,7 @@ def remove(command: Remove, facts: Facts, deletes_version: bool = False) -> Deci
     check_locks(facts, chain, command.path, command.at, command.principal, command.preconditions, renames=True)
     entries = ForeignEntries(facts)
     entries.change(ancestors, entries.is_foreign(inode, ancestors[-1]), after=False)
-    at, actor = command.at, actor_of(facts.rules, command.principal)
+    at, actor = command.at, actor_of(command.principal)
     saving: list[Effect] = []
     if command.is_save is True and not inode.is_directory:
         inode, saving = delete_for_save(facts, at, access, entries)
@@ -106,31 +103,25 @@ def _check_history(command: Remove, access: Access, descendants: int, facts: Fac
 
 
 def _removal_effects(command: Remove, inode: Inode, descendants: int, facts: Facts) -> tuple[Effect, ...]:
-    if descendants and facts.rules > 1:
+    if descendants:
         return (DetachTree(inode),)
     retention = Retention(command.at, command.garbage_not_before_at)
     if command.is_save is True and not inode.is_directory:  # the new version may arrive before or after this
         retention = replaced_retention(facts, command.at, command.garbage_not_before_at)
-    tree: tuple[Effect, ...] = (RemoveTree(inode.path, retention),) if descendants else ()
-    return (*tree, RemoveInode(inode, retention))
+    return (RemoveInode(inode, retention),)
 
 
 def _check_descendants(command: Remove, access: Access, facts: Facts) -> int:
     """
     Check that a directory's descendants may be removed with it.
 
-    :return: the number of descendants. Under rules version 2 they are not counted, and any non-empty tree gives 1.
+    :return: 1 if there are any, because they are not counted, and otherwise 0.
     """
     inode = access.inode
     if not inode.is_directory or not facts.has_children(inode.id):
         return 0
     if not command.recursive:
         raise DirectoryNotEmpty(f"{command.path} isn't empty")
-    if facts.rules > 1:
-        count, foreign = 1, facts.foreign_entries(inode.id)
-    else:
-        tree = cast(FactsForRules1, facts).tree(inode.path, command.principal.user)
-        count, foreign = tree.count, tree.foreign
-    if foreign and not access.may_delete_foreign():
+    if facts.foreign_entries(inode.id) and not access.may_delete_foreign():
         raise PermissionDenied(f"something in {command.path} belongs to another user; nothing was removed")
-    return count
+    return 1

@@ -12,7 +12,6 @@ The checks run in this order:
 """
 
 from collections.abc import Sequence
-from typing import cast
 
 import msgspec
 
@@ -31,7 +30,7 @@ from callfs.metadata.decisions.effects import (
     Retention,
     TouchDirectory,
 )
-from callfs.metadata.decisions.facts import Facts, FactsForRules1
+from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.protection import (
     check_may_regulate,
     check_not_protected,
@@ -83,9 +82,6 @@ from callfs.permissions import Access, may_change_owner
 from callfs.publishing import publication_of
 from callfs.sharing import Intent, is_explicit, is_private
 
-_MAX_PATH_BYTES_BY_RULES_1 = 2048
-"""The path length limit under rules version 1. It must never change, so that old log entries keep their meaning."""
-
 
 def move(command: Move, facts: Facts) -> Decision:
     """Decide :class:`callfs.metadata.commands.Move`."""
@@ -109,9 +105,8 @@ def move(command: Move, facts: Facts) -> Decision:
         raise BadRequest("a directory can't be moved into itself")
     lookup = resolve_path(facts, command.destination, command.principal)
     check_destination(command, access, lookup, facts)
-    if facts.rules >= 5:
-        foreign = facts.foreign_entries(inode.id) if inode.is_directory else 0
-        check_may_move_out(access, lookup.ancestors, foreign, command.at)
+    foreign = facts.foreign_entries(inode.id) if inode.is_directory else 0
+    check_may_move_out(access, lookup.ancestors, foreign, command.at)
     succession = None
     if command.readers is not None:
         succession = succession_of_move(command, inode, lookup, facts)
@@ -133,7 +128,7 @@ def move(command: Move, facts: Facts) -> Decision:
     is_aside, vacancy = (False, ()) if succession is None else leave_name(command, access, succession, facts)
     if is_aside:
         lineage = _set_aside(inode, lineage, command.at)
-    actor, moved = actor_of(facts.rules, command.principal), with_lineage(inode, lineage)
+    actor, moved = actor_of(command.principal), with_lineage(inode, lineage)
     departure = trace_departure(facts, command.at, actor, access.chain)
     if departure:
         moved = as_moved(moved, actor, command.at, inode.path, command.at, command.principal.is_undoing)
@@ -149,7 +144,7 @@ def _set_attributes(command: Move, inode: Inode, ancestors: Sequence[Inode], fac
     check_preconditions(inode, command.preconditions)
     _check_locks(command, (*ancestors, inode), facts, command.source, renames=False)
     changed = _updated_inode(command, inode, inode.parent_id)
-    changed = with_reader_periods(facts.rules, inode, changed, ancestors, command.at)
+    changed = with_reader_periods(inode, changed, ancestors, command.at)
     saving: Sequence[Effect] = ()
     is_opened = is_private(inode.mode) and not is_private(changed.mode)
     privacy = track_privacy(facts, inode, changed, ancestors)
@@ -250,11 +245,12 @@ def check_destination(command: Move, source: Access, lookup: PathLookup, facts: 
         raise BadRequest(f"{lookup.missing[-1]} does not exist; set create_parents to create it")
     parent = lookup.access
     if lookup.inode is not None:
-        parent = Access.along(command.principal, lookup.ancestors, facts.enforces_mode)
+        parent = Access.along(command.principal, lookup.ancestors)
     check_may_create(parent, command.destination)
     if lookup.inode is not None:
         _check_overwrite(command, inode, lookup.access, facts)
-    _check_length(command, inode, facts)
+    if len(command.destination.encode()) > paths.MAX_PATH_BYTES:
+        raise InvalidPath(f"the move would make a path longer than {paths.MAX_PATH_BYTES} bytes")
     _check_takeover(source, lookup, facts)
     if lookup.inode is not None and paths.depth(command.destination) == 1:
         check_not_protected(lookup.chain, command.at, "replaced")
@@ -292,16 +288,6 @@ def _check_overwrite(command: Move, inode: Inode, access: Access, facts: Facts) 
         raise PermissionDenied(f"something in {existing.path} belongs to another user; nothing was changed")
 
 
-def _check_length(command: Move, inode: Inode, facts: Facts) -> None:
-    growth = len(command.destination.encode()) - len(command.source.encode())
-    longest = len(command.source.encode())
-    if inode.is_directory and growth > 0 and facts.rules == 1:
-        longest = max(longest, cast(FactsForRules1, facts).longest_path_bytes(inode.path))
-    allowed = _MAX_PATH_BYTES_BY_RULES_1 if facts.rules == 1 else paths.MAX_PATH_BYTES
-    if longest + growth > allowed:
-        raise InvalidPath(f"the move would make a path longer than {allowed} bytes")
-
-
 def move_effects(
     command: Move,
     inode: Inode,
@@ -317,7 +303,7 @@ def move_effects(
     :param replaced_as: the kind of item that a replaced entry becomes, if not the usual one.
     :param succession: what the entry inherits, if the command has an intent.
     """
-    actor = actor_of(facts.rules, command.principal)
+    actor = actor_of(command.principal)
     parents, parent_id = new_parents(facts, lookup, command.parent_ids, actor, command.at)
     moved = _updated_inode(command, after_move(inode, command.destination, lookup.ancestors), parent_id)
     is_save = _succeeds_replaced(command, inode, lookup) if succession is None else succession.readers.gets_versions
@@ -335,7 +321,7 @@ def move_effects(
         chain = (*lookup.ancestors, moved)
         moved, inheriting = succeed_renamed(facts, command.at, command.principal, command.succeeds, chain)
         effects += inheriting
-    moved = with_reader_periods(facts.rules, inode, moved, ancestors, command.at)
+    moved = with_reader_periods(inode, moved, ancestors, command.at)
     if lookup.inode is not None:
         kind = Kind.OVERWRITTEN if is_save else Kind.REPLACED
         effects += _replacement_effects(command, moved, lookup, facts, replaced_as or kind)
@@ -352,7 +338,7 @@ def move_effects(
 
 def _replacement_effects(command: Move, moved: Inode, lookup: PathLookup, facts: Facts, kind: Kind) -> list[Effect]:
     """Return the effects that retain or remove the entry at the destination."""
-    replaced, actor = lookup.chain[-1], actor_of(facts.rules, command.principal)
+    replaced, actor = lookup.chain[-1], actor_of(command.principal)
     chain = (*lookup.ancestors, as_succeeded(replaced, moved) if kind is Kind.OVERWRITTEN else replaced)
     item, effects = retain_entry(facts, command.at, actor, chain, kind, command.min_keep)
     if item is not None:

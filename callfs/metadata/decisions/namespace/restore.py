@@ -35,7 +35,7 @@ from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.quotas import check_move_fits
 from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.metadata.feed import ChangeKind
-from callfs.metadata.history.access import ItemAccess, access_to_item, is_own_upload, place_by_rules
+from callfs.metadata.history.access import ItemAccess, access_to_item, is_own_upload
 from callfs.metadata.history.authors import actor_of, as_restored, is_supplanted, with_last_move
 from callfs.metadata.history.items import (
     HISTORY_KINDS,
@@ -48,7 +48,7 @@ from callfs.metadata.history.items import (
 )
 from callfs.metadata.history.lineage import Lineage, Stay, document_id, lineage_of, stay_of, with_lineage
 from callfs.metadata.history.periods import first_since, overwrites_of, with_inherited_gaps, with_new_period
-from callfs.metadata.history.places import Place
+from callfs.metadata.history.places import Place, locate
 from callfs.metadata.history.policy import SECOND, rule_of
 from callfs.metadata.history.traces import Cause, add_trace
 from callfs.metadata.quotas import charged_to, charged_user, writer_of
@@ -84,7 +84,7 @@ def restore(command: Restore, facts: Facts) -> Decision:
     if command.destination is None:
         check_private_ancestors(command.path, place, live)
     lookup, is_in_place = resolve_path(facts, destination, command.principal), destination in place.all_paths
-    if not hidden[-1].is_directory or facts.rules < 4 or not is_in_place:
+    if not hidden[-1].is_directory or not is_in_place:
         _check_free(command, hidden[-1], lookup)
     check_preconditions(lookup.inode, Preconditions(if_match=command.if_match))
     inode = hidden[-1]
@@ -107,7 +107,7 @@ def restore(command: Restore, facts: Facts) -> Decision:
         inode = replace(new, path=inode.path)
     else:
         _check_directory(command, facts, inode, lookup, is_in_place)
-        if facts.rules >= 5 and (blocking_flag(lookup.ancestors) or blocking_flag(place.chain[:-1])):
+        if blocking_flag(lookup.ancestors) or blocking_flag(place.chain[:-1]):
             inode, revoked = _without_public_grants(facts, inode)
     move = Move(
         at=command.at,
@@ -124,28 +124,26 @@ def restore(command: Restore, facts: Facts) -> Decision:
     )
     if lookup.inode is not None:
         check_stays_shared(command.principal, inode, lookup.chain)
-    file = None if lookup.inode is None else file_to_succeed(facts.rules, access, retained, lookup.access)
+    file = None if lookup.inode is None else file_to_succeed(access, retained, lookup.access)
     if lookup.inode is not None and _completes_upload(access, lookup.access):
         # It becomes the content of its target, whose readers and links stay, as they would have at its close.
         file, retained = lookup.inode, replace(retained, file_id=lookup.inode.id)
         inode = with_new_period(replace(inode, mode=file.mode), retained.at, command.at)
-    if facts.rules >= 6:
-        inode = _attributed(command, facts, inode, hidden, file)
-    if file is not None and facts.rules >= 4 and file.id != retained.file_id:
+    inode = _attributed(command, facts, inode, hidden, file)
+    if file is not None and file.id != retained.file_id:
         # One inode must not get the content of another that existed at the same time. A rollback needs both.
         move = replace(move, succeeds=file.id)
-        inode = with_owner_of_document(facts.rules, inode, lookup.chain)
+        inode = with_owner_of_document(inode, lookup.chain)
     elif file is not None:
         check_locks(facts, lookup.chain, destination, command.at, command.principal, NO_PRECONDITIONS)
         check_move_fits(move, inode, file, hidden[:-1], lookup.ancestors)
         new = _with_content(file, inode, retained, command.at)
-        if facts.rules >= 4:
-            new = with_lineage(new, replace(lineage_of(new), overwritten_at=overwrites_of(inode, retained.at)))
+        new = with_lineage(new, replace(lineage_of(new), overwritten_at=overwrites_of(inode, retained.at)))
         return Decision(Restored(new), (*_rewrite(command, hidden, new, lookup, facts, move.min_keep), *versioned))
-    if not (facts.rules >= 4 and _undoes_own_deletion(command, retained, place, lookup)):
+    if not _undoes_own_deletion(command, retained, place, lookup):
         check_destination(move, access.now, lookup, facts)
     check_destination_locks(move, lookup, facts)
-    if facts.rules >= 4 and not is_in_place:
+    if not is_in_place:
         _check_stays_kept(command, facts, access, hidden[-1], lookup)
     check_move_fits(move, inode, lookup.inode, hidden[:-1], lookup.ancestors, is_in_place)
     kind = Kind.VERSION if lookup.inode and outlives_replacement(lookup.chain, lookup.inode) else None
@@ -154,9 +152,9 @@ def restore(command: Restore, facts: Facts) -> Decision:
         inode, charges = charge_mover(move, inode, place.chain[:-1], lookup.ancestors, facts)
     if kind is None and lookup.inode and place.file and lookup.inode.id == place.file[-1].id:
         kind = Kind.OVERWRITTEN  # it stays a version of its document
-    inode, tracking = _tracked(command, facts, inode, hidden, place, lookup) if facts.rules >= 4 else (inode, ())
+    inode, tracking = _tracked(command, facts, inode, hidden, place, lookup)
     moved, effects = move_effects(move, inode, hidden[:-1], lookup, facts, kind)
-    if facts.rules >= 4 and is_in_place:
+    if is_in_place:
         effects = tuple(map(_as_stand_in, effects))
     unindexed = unindex_item(hidden[-1]) if len(hidden) == ITEM_DEPTH + 1 else []
     result = Restored(moved, retained.is_partial and moved.is_directory)
@@ -172,10 +170,10 @@ def _find(command: Restore, facts: Facts) -> tuple[Sequence[Inode], Retained, It
     retained = retained_of(hidden[-1])
     if retained.kind not in HISTORY_KINDS or retained.expires_at <= command.at:
         raise missing
-    for base in place_by_rules(facts, facts.rules, hidden[ITEM_DEPTH:]).all_paths:
+    for base in locate(facts, hidden[ITEM_DEPTH:]).all_paths:
         source = command.item + command.path.removeprefix(base)
         if paths.is_within(command.path, base) and (hidden := facts.chain(source))[-1].path == source:
-            place = place_by_rules(facts, facts.rules, hidden[ITEM_DEPTH:])
+            place = locate(facts, hidden[ITEM_DEPTH:])
             if (access := access_to_item(command.principal, place)) is not None:
                 return hidden, retained, access
     raise missing
@@ -236,7 +234,7 @@ def _check_directory(command: Restore, facts: Facts, inode: Inode, lookup: PathL
     In a versioned bucket, its files would have no version IDs, and its grants would apply to the versions below its
     path. That is harmless only if it was there before, and there are none.
     """
-    if facts.rules < 4 or not is_in_place:
+    if not is_in_place:
         check_not_versioned(lookup.chain, "a directory can't be restored into it; restore single files instead")
     elif has_versions_below(facts, (*lookup.ancestors, replace(inode, path=lookup.path))):
         raise Conflict(f"{lookup.path} has S3 object versions; restore single files", **{NEEDS_SINGLE_FILES: True})
@@ -264,11 +262,10 @@ def _check_stays_kept(command: Restore, facts: Facts, access: ItemAccess, inode:
     if access.may_destroy(foreign):
         return
     needs_copy = Conflict(f"{command.path} must stay in the history; copy it instead", **{NEEDS_COPY: True})
-    if facts.rules >= 5:
-        try:
-            check_may_move_out(access.now, lookup.ancestors, foreign, command.at)
-        except PermissionDenied:
-            raise needs_copy from None
+    try:
+        check_may_move_out(access.now, lookup.ancestors, foreign, command.at)
+    except PermissionDenied:
+        raise needs_copy from None
     user = replace(command.principal, level=Level.MANAGE, scope=paths.ROOT)  # they may have another key
     at_source = access_to_item(user, access.place)
     at_destination = Access.along(user, (*lookup.ancestors, replace(inode, path=lookup.path)))
@@ -279,7 +276,7 @@ def _check_stays_kept(command: Restore, facts: Facts, access: ItemAccess, inode:
 
 def _attributed(command: Restore, facts: Facts, inode: Inode, hidden: Sequence[Inode], file: Inode | None) -> Inode:
     """Return an inode with the record of its restore, which is an edit if it replaces the content of a file."""
-    actor, at, is_undo = actor_of(facts.rules, command.principal), command.at, command.principal.is_undoing
+    actor, at, is_undo = actor_of(command.principal), command.at, command.principal.is_undoing
     if file is not None:
         return as_restored(inode, first_since(inode), file, actor, at, is_undo)
     retained = retained_inside(hidden[ITEM_DEPTH:])
@@ -324,12 +321,12 @@ def _as_stand_in(effect: Effect) -> Effect:
     return AddInode(with_lineage(effect.inode, Lineage(is_stand_in=True))) if type(effect) is AddInode else effect
 
 
-def file_to_succeed(rules: int, access: ItemAccess, retained: Retained, existing: Access) -> Inode | None:
+def file_to_succeed(access: ItemAccess, retained: Retained, existing: Access) -> Inode | None:
     """Return the existing file if its links and locks are to apply to the restored content."""
     file, source = existing.inode, access.now.inode
     if file.is_directory or min(access.level, existing.level) < Level.WRITE:
         return None
-    if rules >= 4 and retained.kind is Kind.OVERWRITTEN and access.place.file is not None:
+    if retained.kind is Kind.OVERWRITTEN and access.place.file is not None:
         return file if file.id == access.place.file[-1].id else None
     # The links of an unrelated file must not serve this content. An editor's save passes them to a successor.
     is_predecessor = retained.kind is Kind.OVERWRITTEN and source.id == retained.file_id
@@ -345,14 +342,14 @@ def check_stays_shared(principal: Principal, item: Inode, chain: Sequence[Inode]
         )
 
 
-def with_owner_of_document(rules: int, version: Inode, chain: Sequence[Inode]) -> Inode:
+def with_owner_of_document(version: Inode, chain: Sequence[Inode]) -> Inode:
     """
     Return a version as the successor of the file at the end of a chain. Under explicit sharing, the owner stays.
 
     :raises callfs.errors.Conflict: the version is private to another user.
     """
     file = chain[-1]
-    if rules < 5 or version.owner == file.owner or not is_explicit(chain):
+    if version.owner == file.owner or not is_explicit(chain):
         return version
     if is_private(version.mode):
         raise Conflict(
@@ -392,7 +389,7 @@ def _rewrite(
         new = with_current_goal(new, policy_of(lookup.ancestors), topology, at)
     rule = rule_of(lookup.ancestors, at)
     rule = rule if rule.is_firm else rule._replace(keep=max(rule.keep, min_keep))
-    actor = actor_of(facts.rules, command.principal)
+    actor = actor_of(command.principal)
     heir, retaining = retain_content(facts, at, actor, lookup.chain, rule, command.inode_id)
     return (
         RemoveInode(source, None),

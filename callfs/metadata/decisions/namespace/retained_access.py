@@ -15,7 +15,6 @@ from callfs.metadata.decisions.history.tracking import track_privacy
 from callfs.metadata.decisions.namespace.grants import unindex
 from callfs.metadata.decisions.namespace.members import check_owners_grants, shares_as_owner
 from callfs.metadata.decisions.tree.lookup import check_may_manage
-from callfs.metadata.features import Feature
 from callfs.metadata.history.access import ItemAccess, access_to_item
 from callfs.metadata.history.items import (
     HISTORY_KINDS,
@@ -46,8 +45,6 @@ class Withdraw(Command[None], frozen=True, kw_only=True, tag="withdraw"):
     principal: Principal
     path: str
 
-    since = Feature.FORMAT_5
-
     def locks(self) -> tuple[str, ...]:
         return (item_path(self.path),)
 
@@ -64,8 +61,6 @@ class RevokeRetained(Command[None], frozen=True, kw_only=True, tag="revoke_retai
     principal: Principal
     path: str
     subject: str
-
-    since = Feature.FORMAT_5
 
     def locks(self) -> tuple[str, ...]:
         return (item_path(self.path), f"grants of {self.subject}")

@@ -85,7 +85,7 @@ def vacate(facts: Facts, at: int, access: Access, is_deleted: bool) -> Sequence[
         return ()
     name = vacancy_name(file.parent_id, paths.name(file.path), access.principal.user)
     vacancy = Vacancy(at, file.id, file.content_id, file.mode, file.owner, is_deleted)
-    return VACANCIES.put(name, spelled(vacancy, paths.name(file.path)) if facts.rules >= 6 else vacancy)
+    return VACANCIES.put(name, spelled(vacancy, paths.name(file.path)))
 
 
 def withhold(at: int, user: str, replaced: Inode, successor: Inode) -> Sequence[Effect]:
@@ -247,7 +247,7 @@ def open_for_save(
     readers = decide_readers(principal, chain[:-1], file.path, None, Readers(file.mode, file.owner), predecessor)
     may_join = lineage_of(file).document_id is None and is_young(file, at)
     succession = Succession(readers, (record.delete(),), vacancy.inode_id, old, vacancy.at, may_join)
-    return succeed(facts, at, actor_of(facts.rules, principal), succession, chain)
+    return succeed(facts, at, actor_of(principal), succession, chain)
 
 
 def delete_for_save(facts: Facts, at: int, access: Access, entries: ForeignEntries) -> tuple[Inode, list[Effect]]:

@@ -23,7 +23,7 @@ def record(
 ) -> tuple[Effect, ...]:
     """Return the effects that append one change. There is no feed before rules version 3."""
     located = after or before
-    if facts.rules < 3 or located is None:
+    if located is None:
         return ()
     inode = located[0]
     old, new = None if before is None else _state(*before), None if after is None else _state(*after)

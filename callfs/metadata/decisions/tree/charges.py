@@ -45,7 +45,7 @@ def charge_mover(
     :raises callfs.errors.QuotaExceeded: the content does not fit into the principal's quota.
     """
     principal, user = command.principal, command.principal.user
-    if facts.rules < 4 or principal.is_admin or principal.is_limited_admin:
+    if principal.is_admin or principal.is_limited_admin:
         return inode, []
     if not (inode.is_directory or charged_user(inode) != user):
         return inode, []

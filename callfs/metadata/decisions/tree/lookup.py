@@ -57,7 +57,7 @@ def resolve_path(facts: Facts, path: str, principal: Principal) -> PathLookup:
     :raises callfs.errors.PermissionDenied: the principal's key does not cover the path.
     """
     check_scope(principal, path)
-    access = Access.along(principal, facts.chain(path), facts.enforces_mode)
+    access = Access.along(principal, facts.chain(path))
     chain = access.chain
     if chain[-1].path == path:
         return PathLookup(path, access, chain[-1], chain[-2] if len(chain) > 1 else chain[-1], ancestors=chain[:-1])
@@ -170,7 +170,7 @@ def new_parents(
     effects: list[Effect] = [TouchDirectory(parent_id, at)]
     for inode_id, path in zip(parent_ids, lookup.missing, strict=False):
         directory = as_created(new_directory(path, inode_id, parent_id, actor.user, at), actor, lookup.ancestors)
-        effects.append(AddInode(directory if facts.rules < 3 else with_attribute(directory, IMPLICIT, "1")))
+        effects.append(AddInode(with_attribute(directory, IMPLICIT, "1")))
         parent_id = inode_id
     return tuple(effects), parent_id
 

@@ -94,8 +94,6 @@ def admit_write(
     command: CreateFile | PutFile, inode: Inode, old: Inode | None, ancestors: Sequence[Inode], facts: Facts
 ) -> Inode:
     """Check a write against the quotas, and return the written file, charged to its writer."""
-    if facts.rules < 3:
-        return inode
     if demands := write_demands(command.principal, command.path, ancestors, old, inode.size, command.at):
         check_demands(command.principal, demands, command.usage or {})
     return charged_to(inode, command.principal.user)

@@ -15,7 +15,6 @@ from callfs.errors import Conflict, InsufficientStorage, PermissionDenied, Preco
 from callfs.metadata.commands import Locked, LockPath, RefreshLock, Unlocked, UnlockPath, WriteLock
 from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect
 from callfs.metadata.decisions.facts import Facts
-from callfs.metadata.decisions.root_values import locks_in, valid_locks
 from callfs.metadata.decisions.tree import lock_records
 from callfs.metadata.decisions.tree.deliveries import MAX_EMPTY_TIME, continues_delivery
 from callfs.metadata.decisions.tree.lock_records import StoredLock, active_locks
@@ -63,13 +62,9 @@ def requested_lock(command: LockPath, facts: Facts) -> tuple[WriteLock, Sequence
         deep=command.deep,
         owner=command.owner,
         delivered_by=delivered_by,
-        key_id=_key_id(command, facts),
+        key_id=command.principal.key_id,
     )
     return new, access.chain
-
-
-def _key_id(command: LockPath | RefreshLock, facts: Facts) -> str | None:
-    return command.principal.key_id if facts.rules >= 6 else None
 
 
 def check_limits(own: Sequence[WriteLock], is_full: bool = False) -> None:
@@ -94,7 +89,7 @@ def refresh_lock(command: RefreshLock, facts: Facts) -> Decision:
         lock = stored.value
         if lock.token in command.tokens and lock.user == command.principal.user and covers(lock, command.path):
             _check_may_refresh(command, lock, chain[: paths.depth(lock.path) + 1])
-            refreshed = msgspec.structs.replace(lock, ends_at=command.ends_at, key_id=_key_id(command, facts))
+            refreshed = msgspec.structs.replace(lock, ends_at=command.ends_at, key_id=command.principal.key_id)
             flag = _flag(chain, lock.path, [refreshed, *(each.value for each in locks if each is not stored)])
             return Decision(Locked(refreshed, chain[-1]), (*lock_records.replace(stored, refreshed), flag))
     raise PreconditionFailed("you no longer hold such a lock on this path")
@@ -162,13 +157,9 @@ def check_locks(
     :raises ResourceLocked: a lock applies and the client did not submit its token.
     """
     below = renames and chain[-1].path == path
-    locks: Sequence[WriteLock]
-    if facts.rules < 3:
-        locks = locks_in(chain[0], at)
-    elif below or any(map(_HEADERS, chain)):
-        locks = [stored.value for stored in active_locks(facts, chain, at, below)]
-    else:
+    if not (below or any(map(_HEADERS, chain))):
         return
+    locks = [stored.value for stored in active_locks(facts, chain, at, below)]
     parent_path = paths.parent(path)
     relevant = [
         lock
@@ -178,14 +169,14 @@ def check_locks(
     held = {
         lock.path for lock in relevant if lock.token in preconditions.lock_tokens and lock.user == principal.user
     }
-    blocking = [lock for lock in relevant if lock.path not in held]
-    for lock in valid_locks(blocking, facts) if facts.rules < 3 else blocking:
-        raise locked_error(lock, path, at)
+    for lock in relevant:
+        if lock.path not in held:
+            raise locked_error(lock, path, at)
 
 
 def end_locks(facts: Facts, inode: Inode) -> Iterable[Effect]:
     """Return the effects that end the locks on an inode and its descendants, because it is moved or removed."""
-    return () if facts.rules < 3 else lock_records.delete(lock_records.locks_within(facts, inode))
+    return lock_records.delete(lock_records.locks_within(facts, inode))
 
 
 def covers(lock: WriteLock, path: str) -> bool:
