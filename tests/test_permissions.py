@@ -26,11 +26,6 @@ def test_entries_in_a_listing():
     assert [may_read_entry(who, replace(FILE, mode=0o600)) for who in (OWNER, OTHER, ADMIN)] == [True, False, True]
 
 
-def test_old_raft_entries_ignore_the_mode():
-    chain = (ROOT_INODE, replace(DIRECTORY, mode=0o700), FILE)
-    assert Access.along(OTHER, chain, enforces_mode=False).level_at(FILE.path) == Level.READ
-
-
 def test_a_key_can_create_its_own_path_but_not_the_parents():
     access = Access.along(OWNER.with_key("k", scope="/d/key"), (ROOT_INODE, DIRECTORY))
     assert (access.may_create("/d/key/new/file"), access.may_create("/d/other")) == (True, False)

@@ -34,7 +34,7 @@ from tests.contract.metadata_publishing import PublishingContract
 from tests.contract.metadata_queues import GarbageContract, InstanceContract, LinkContract, SweepContract
 from tests.contract.metadata_races import RaceContract
 from tests.contract.metadata_reading import ListingContract, ReadingContract
-from tests.contract.metadata_records import FeedContract, Format3RulesContract, RecordContract
+from tests.contract.metadata_records import FeedContract, LockAndWriteContract, RecordContract
 from tests.contract.metadata_replaced import ReplacedContentContract
 from tests.contract.metadata_search import SearchContract
 from tests.contract.metadata_storage import StorageContract
@@ -43,7 +43,7 @@ from tests.contract.metadata_usage import UsageContract
 from tests.contract.metadata_versions import VersionContract
 
 
-class AnyVersionContract(
+class MetadataContract(
     CreationContract,
     ReplacementContract,
     HeaderContract,
@@ -66,17 +66,11 @@ class AnyVersionContract(
     MovingContract,
     RaceContract,
     MachineContract,
-):
-    """The part that also holds in a Raft cluster with older nodes."""
-
-
-class MetadataContract(
-    AnyVersionContract,
     AccountContract,
     RecordContract,
     SearchContract,
     FeedContract,
-    Format3RulesContract,
+    LockAndWriteContract,
     StorageContract,
     UsageContract,
     ChildQuotaContract,

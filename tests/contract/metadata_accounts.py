@@ -12,8 +12,7 @@ from callfs.fs.accounts import writer
 from callfs.fs.accounts.registry import Accounts
 from callfs.fs.users import Users
 from callfs.metadata.accounts import USERS
-from callfs.metadata.export_format import TableRecord, feature_of
-from callfs.metadata.features import Feature
+from callfs.metadata.export_format import TableRecord
 from callfs.model import Principal
 from callfs.storage.settings import EngineSettings
 from tests.contract.metadata_base import StoreTests
@@ -67,7 +66,6 @@ class AccountContract(StoreTests):
         await self.store.export(exported.extend)
         (record,) = (each for each in exported if isinstance(each, TableRecord) and each.key == "user/alice")
         assert USERS.decode([(record.key, record.value)])[0].value.display_name == "Zoë"
-        assert feature_of(record) is Feature.FORMAT_5
 
     async def test_export_has_accounts_but_no_sessions(self):
         accounts, exported = self.accounts(), []

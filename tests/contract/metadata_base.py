@@ -52,13 +52,13 @@ class StoreTests:
 
     async def remove_tree(self, path: str, **fields: Any) -> int:
         """How many inodes went with a directory, when all of it is gone."""
-        removed = await self.apply(self.make.remove(path, recursive=True, **fields))
-        return await self.taken_apart() if self.store.rules > 1 else removed.count
+        await self.apply(self.make.remove(path, recursive=True, **fields))
+        return await self.taken_apart()
 
     async def taken_apart(self) -> int:
         """How many inodes of removed trees were left, in steps, until none is."""
         total = 0
-        while self.store.rules > 1:
+        while True:
             command = TakeApart(at=self.make.tick(), garbage_not_before_at=self.make.now + HOUR, limit=7)
             total += (count := (await self.apply(command)).count)
             if count < command.limit:

@@ -63,7 +63,7 @@ class ContentContract(StoreTests):
             assert found.content == b"secret"
         stranger = self.make.create("/", "bob").principal
         found = await self.store.get_with_content("/a/f", stranger)
-        assert (found is None) == self.store.enforces_mode
+        assert found is None
 
     async def test_new_bytes_replace_the_old(self) -> None:
         """Also several times in one transaction, whether the file was there before or not."""

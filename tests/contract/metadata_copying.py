@@ -5,7 +5,6 @@ from collections.abc import Mapping
 from callfs.errors import ResourceLocked
 from callfs.jobs.maintenance.janitor import copy_leases
 from callfs.metadata.commands import LockPath, NoteCopy
-from callfs.metadata.features import Feature
 from callfs.model import Principal
 from tests.contract.metadata_base import StoreTests
 from tests.support.commands import HOUR
@@ -19,8 +18,6 @@ class CopyContract(StoreTests):
 
     async def test_notes(self) -> None:
         """Each is by itself, lasts longer when it is renewed, and goes when it is taken away, once or twice."""
-        if not self.store.supports(Feature.FORMAT_2):
-            return
         for inode_id, ends_at in (("a", 10), ("b", 20), ("a", 30)):
             assert await self.apply(NoteCopy(at=self.make.tick(), inode_id=inode_id, ends_at=ends_at)) is None
         assert await self.noted() == {"a": 30, "b": 20}
@@ -31,16 +28,12 @@ class CopyContract(StoreTests):
 
     async def test_new_files_with_a_mode(self) -> None:
         """A new file has the mode that it was ordered with, also none at all; a replaced one keeps its own."""
-        if not self.store.supports(Feature.FORMAT_2):
-            return
         assert (await self.apply(self.make.create("/a", mode=0o600))).inode.mode == 0o600
         assert (await self.apply(self.make.put("/b", mode=0))).inode.mode == 0
         assert (await self.apply(self.make.put("/a", mode=0o644))).inode.mode == 0o600
 
     async def test_beside_locks(self) -> None:
         """Locks and notes, which are kept in one place, leave each other alone."""
-        if not self.store.supports(Feature.FORMAT_2):
-            return
         await self.apply(self.make.create("/f"))
         await self.apply(NoteCopy(at=self.make.tick(), inode_id="a", ends_at=10))
         at = self.make.tick()

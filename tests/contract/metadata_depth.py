@@ -13,7 +13,7 @@ LONG = "n" * 255
 
 
 class DepthContract(StoreTests):
-    """By the rules 1 there are no such trees."""
+    """Trees whose paths are longer than a request can name."""
 
     async def deep(self, parts: int, levels: int = 14, name: str = LONG) -> list[str]:
         """
@@ -30,8 +30,6 @@ class DepthContract(StoreTests):
 
     async def test_a_file_far_below(self) -> None:
         """No request reaches it; it is relocated all the same, and is there again when it has been moved up."""
-        if self.store.rules == 1:
-            return
         inode = (await self.apply(self.make.create("/0" + "/d" * 1400 + "/deepest"))).inode
         assert inode.blob is not None
         link = await self.apply(self.make.issue_link(inode))
@@ -54,8 +52,6 @@ class DepthContract(StoreTests):
 
     async def test_a_listing_ends_where_paths_are_too_long(self) -> None:
         """The first directory whose path is too long is shown, but not what is in it; nor is it from a page on."""
-        if self.store.rules == 1:
-            return
         await self.deep(2)
         listed = await self.listed_paths()
         assert [path for path in listed if len(path) > paths.MAX_PATH_BYTES] == [listed[-2]]
@@ -64,8 +60,6 @@ class DepthContract(StoreTests):
 
     async def test_all_of_a_deep_tree(self) -> None:
         """Background work goes through everything once, whatever comes beside the way."""
-        if self.store.rules == 1:
-            return
         await self.deep(6)
         root, seen = await self.existing("/"), []
         async for page in descendant_pages(self.store, root):
@@ -75,8 +69,6 @@ class DepthContract(StoreTests):
 
     async def test_a_deep_tree_is_taken_apart(self) -> None:
         """In steps that hold together, and none is left over."""
-        if self.store.rules == 1:
-            return
         await self.deep(10)
         await self.apply(self.make.create("/beside"))
         assert await self.remove_tree("/9") >= 10 * 16
@@ -86,8 +78,6 @@ class DepthContract(StoreTests):
 
     async def test_a_deep_tree_moves_to_another_store(self) -> None:
         """Its export is in order, and what is imported is the same."""
-        if self.store.rules == 1:
-            return
         await self.deep(5)
         records: list[Record] = []
         await self.store.export(records.extend)

@@ -14,7 +14,6 @@ from callfs.errors import (
     PreconditionFailed,
 )
 from callfs.metadata.commands import Condemn
-from callfs.metadata.features import Feature
 from callfs.model import LocalPlacement, Preconditions, Principal, S3Placement
 from tests.contract.metadata_base import StoreTests
 from tests.support.commands import ADMIN, NODE
@@ -231,9 +230,6 @@ class HeaderContract(StoreTests):
     async def test_they_come_with_the_content(self) -> None:
         """New content brings its own; a move and a relocation keep them; each can be changed and taken away."""
         first = {"content-encoding": "gzip", "cache-control": "no-cache"}
-        if not self.store.supports(Feature.FORMAT_2):
-            assert (await self.apply(self.make.create("/f", headers=first))).inode.headers is None
-            return
         created = (await self.apply(self.make.create("/f", headers=first))).inode
         assert (await self.existing("/f")).headers == created.headers == first
         await self.apply(self.make.move("/f", "/d/f", create_parents=True))

@@ -24,8 +24,6 @@ from callfs.metadata.commands import (
 )
 from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.metadata.export.reader import ExportReader
-from callfs.metadata.export_format import InodeRecord, feature_of
-from callfs.metadata.features import Feature
 from callfs.metadata.history.early_purges import EARLY_PURGES
 from callfs.metadata.history.items import Kind, retained_of
 from callfs.metadata.history.lineage import ARRIVALS
@@ -153,7 +151,6 @@ class HistoryContract(StoreTests):
         assert (await self.store.get("/c/e/g")).id == saved.id
         assert await self.store.verify() == []
         await check_indexes(self.store)
-        assert feature_of(InodeRecord(inode=await self.store.get("/c/e"))) is Feature.FORMAT_6
 
     async def test_concurrent_moves_between_two_directories(self):
         other = await self.open_other() if isinstance(self.store, PostgresStore | RedisStore) else self.store

@@ -12,7 +12,6 @@ from callfs.errors import (
 )
 from callfs.metadata.commands import LockPath, RefreshLock, UnlockPath
 from callfs.metadata.decisions.tree.write_locks import MAX_LOCK_CHARACTERS_PER_USER, MAX_LOCKS_PER_USER
-from callfs.metadata.features import Feature
 from callfs.model import Preconditions, Principal
 from tests.contract.metadata_base import StoreTests
 from tests.support.commands import ADMIN
@@ -34,8 +33,6 @@ class WriteLockContract(StoreTests):
 
     async def test_a_locked_file(self) -> None:
         """Only its user changes it, and only with the token; everybody reads it."""
-        if not self.store.supports(Feature.FORMAT_2):
-            return
         await self.apply(self.make.create("/d/f"))
         locked = await self.apply(self.lock("/d/f"))
         own = knowing(locked.lock.token)
@@ -55,8 +52,6 @@ class WriteLockContract(StoreTests):
 
     async def test_a_locked_folder(self) -> None:
         """Names come and go with the token alone, and with depth all that is below changes with it alone."""
-        if not self.store.supports(Feature.FORMAT_2):
-            return
         await self.apply(self.make.create("/d/e/f"))
         await self.apply(self.lock("/d", token="flat"))
         await self.refused(self.make.create("/d/new"), ResourceLocked)
@@ -72,8 +67,6 @@ class WriteLockContract(StoreTests):
 
     async def test_shared_locks(self) -> None:
         """Several may have one, each changes things with its own, and nobody gets an exclusive one besides."""
-        if not self.store.supports(Feature.FORMAT_2):
-            return
         await self.apply(self.make.create("/f"))
         for token in ("one", "two"):
             await self.apply(self.lock("/f", token=token, exclusive=False))
@@ -83,8 +76,6 @@ class WriteLockContract(StoreTests):
 
     async def test_ends(self) -> None:
         """A lock is over at its end, when it is taken away, and lasts longer when that is asked for."""
-        if not self.store.supports(Feature.FORMAT_2):
-            return
         await self.apply(self.make.create("/f"))
         soon = self.lock("/f")
         await self.apply(soon)
@@ -101,8 +92,6 @@ class WriteLockContract(StoreTests):
 
     async def test_unlocking(self) -> None:
         """The user of a lock takes it away, or an administrator; nobody else does, and nobody refreshes it."""
-        if not self.store.supports(Feature.FORMAT_2):
-            return
         await self.apply(self.make.create("/f"))
         for principal in (Principal("alice"), ADMIN):
             token = (await self.apply(self.lock("/f"))).lock.token
@@ -118,8 +107,6 @@ class WriteLockContract(StoreTests):
 
     async def test_long_locks(self) -> None:
         """As much text as a user's locks may have is kept, and everything else goes on."""
-        if not self.store.supports(Feature.FORMAT_2):
-            return
         written = await self.apply(self.make.create("/f"))
         longest = self.lock("/f", owner="x" * (MAX_LOCK_CHARACTERS_PER_USER - len("/f")))
         assert (await self.apply(longest)).lock.owner == longest.owner
@@ -135,8 +122,6 @@ class WriteLockContract(StoreTests):
 
     async def test_refusals(self) -> None:
         """What isn't there, or is another's, isn't locked; nor more than a user may have."""
-        if not self.store.supports(Feature.FORMAT_2):
-            return
         await self.refused(self.lock("/f"), FileNotFound)
         await self.apply(self.make.create("/f"))
         await self.refused(self.lock("/f", "bob"), PermissionDenied)

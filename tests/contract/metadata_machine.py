@@ -24,9 +24,7 @@ from callfs.metadata.commands import (
     Removed,
     TakeApart,
 )
-from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore, StoredFile
-from callfs.metadata.rolling_upgrade import lower
 from callfs.model import (
     INLINE,
     Inode,
@@ -66,14 +64,14 @@ class MetadataMachine(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.store = self.call(type(self).open_store)
-        self.model = MetadataModel(self.store.enforces_mode, self.store.rules >= 3, self.store.may_rewind)
+        self.model = MetadataModel(self.store.may_rewind)
         self.make = Commands()
         self.contents: dict[str, bytes] = {}
 
     def content(self, size: int, place: Placement, order: ReplicationTask | None) -> dict[str, Any]:
-        """The fields of a command that writes a file; where the store keeps no contents nothing is inline."""
-        if place != INLINE or not self.store.supports(Feature.FORMAT_2):
-            blob = self.make.blob(size, LocalPlacement("node-1") if place == INLINE else place)
+        """The fields of a command that writes a file."""
+        if place != INLINE:
+            blob = self.make.blob(size, place)
             return {"blob": blob, "replicate": order}
         fields = self.make.small(self.make.token_bytes(size))
         self.contents[fields["blob"].id] = fields["content"]
@@ -102,14 +100,14 @@ class MetadataMachine(RuleBasedStateMachine):
     def both(self, command: Command[Any]) -> None:
         """Give a command to store and model; the outcomes must be equal."""
         try:
-            expected: Any = self.model.apply(lower(self.store, command))
+            expected: Any = self.model.apply(command)
         except CallFSError as refusal:
             expected = type(refusal)
         try:
             actual: Any = self.call(self.store.apply, command)
         except CallFSError as refusal:
             actual = type(refusal)
-        if isinstance(command, Remove) and isinstance(actual, Removed) and self.store.rules > 1:
+        if isinstance(command, Remove) and isinstance(actual, Removed):
             actual = Removed(self.taken_apart(command) or actual.count)
         assert actual == expected, f"{command}\nstore: {actual}\nmodel: {expected}"
 
@@ -148,7 +146,6 @@ class MetadataMachine(RuleBasedStateMachine):
         conditions = self.conditions(condition, path)
         self.both(self.make.put(path, principal=principal, preconditions=conditions, **content))
 
-    @precondition(lambda self: self.store.supports(Feature.FORMAT_2))
     @rule(path=PATHS, principal=USERS, places=st.lists(SHARD_PLACES, min_size=2, max_size=3), condition=CONDITIONS)
     def put_shards(self, path: str, principal: Principal, places: list[Any], condition: str) -> None:
         """Create or replace a file in shards."""
@@ -157,7 +154,6 @@ class MetadataMachine(RuleBasedStateMachine):
         self.contents[fields["blob"].id] = fields["content"]
         self.both(self.make.put(path, principal=principal, preconditions=conditions, **fields))
 
-    @precondition(lambda self: self.store.supports(Feature.FORMAT_2))
     @rule(data=st.data(), principal=USERS, place=SHARD_PLACES)
     def replace_shard(self, data: st.DataObject, principal: Principal, place: Any) -> None:
         """Put a new shard in the place of another, sometimes upon a view of the file that is past."""

@@ -50,17 +50,10 @@ class MetadataModel:
     Inodes by path, links by hash, the garbage queue as blob id → not before, and the replication queue by blob id.
 
     Every refusal comes before the first change.
-
-    :param enforces_mode: whether ``mode`` takes rights away.
-    :param has_system_attributes: whether implicit directories and the writers of files are recorded.
     """
 
-    def __init__(
-        self, enforces_mode: bool = False, has_system_attributes: bool = False, may_rewind: bool = False
-    ) -> None:
+    def __init__(self, may_rewind: bool = False) -> None:
         self.may_rewind = may_rewind
-        self.has_system_attributes = has_system_attributes
-        self.enforces_mode = enforces_mode
         self.inodes: dict[str, Inode] = {"/": ROOT_INODE}
         self.links: dict[bytes, Link] = {}
         self.garbage: dict[str, int] = {}
@@ -108,7 +101,7 @@ class MetadataModel:
             blob=command.blob,
             content_id=command.content_id,
             content_type=command.content_type,
-            headers={":writer": writer} if self.has_system_attributes and writer != old.owner else None,
+            headers={":writer": writer} if writer != old.owner else None,
         )
         self.queue(new, command.replicate, command.at)
         return Written(new, created=False)
@@ -245,7 +238,7 @@ class MetadataModel:
         """A new link."""
         inode = self.existing(command.path, command.principal)
         check(not inode.is_directory, errors.NotAFile)
-        check(not self.enforces_mode or may_read_entry(command.principal, inode), errors.PermissionDenied)
+        check(may_read_entry(command.principal, inode), errors.PermissionDenied)
         link = self.links[command.token_hash] = Link(
             token_hash=command.token_hash,
             inode_id=inode.id,
@@ -283,7 +276,7 @@ class MetadataModel:
         """The highest directory above a path that is closed to the principal."""
         above = (self.inodes[ancestor] for ancestor in paths.ancestors(path) if ancestor in self.inodes)
         closed = (each.path for each in above if each.is_directory and not may_read_entry(principal, each))
-        return next(closed, None) if self.enforces_mode else None
+        return next(closed, None)
 
     def check_open(self, path: str, principal: Principal) -> None:
         """Something new may come to a path."""
@@ -320,8 +313,7 @@ class MetadataModel:
         for ancestor in paths.ancestors(path):
             if ancestor not in self.inodes:
                 new = self.insert(ancestor, next(ids), InodeType.DIRECTORY, 0o755, command.principal, command.at)
-                if self.has_system_attributes:
-                    self.inodes[ancestor] = msgspec.structs.replace(new, headers={":implicit": "1"})
+                self.inodes[ancestor] = msgspec.structs.replace(new, headers={":implicit": "1"})
 
     def insert(self, path: str, inode_id: str, kind: InodeType, mode: int, principal: Principal, at: int) -> Inode:
         """One inode."""

@@ -5,7 +5,6 @@ import msgspec
 from callfs.errors import Conflict
 from callfs.metadata.commands import ForgetInstance, MarkDraining, RegisterInstance
 from callfs.metadata.decisions.instances import draining_in
-from callfs.metadata.features import Feature
 from callfs.model import BlobRef, LocalPlacement, ReplicationTask
 from tests.contract.metadata_copies import OTHER, S3, CopiesTests
 from tests.support.commands import NODE
@@ -118,8 +117,6 @@ class NodesOfCopiesContract(CopiesTests):
 
     async def test_marks_of_draining(self) -> None:
         """Each node has its own, which signs of life leave alone; it is taken back, or goes with the node."""
-        if not self.store.supports(Feature.FORMAT_2):
-            return
         await self.known("node-1", "node-2", "node-3")
         for name in ("node-2", "node-1", "node-3"):
             assert [await self.mark(name), await self.mark(name)] == [1, 0]
@@ -137,8 +134,6 @@ class NodesOfCopiesContract(CopiesTests):
 
     async def test_a_mark_beside_other_changes(self) -> None:
         """What happens in the root at the same time is no hindrance, and a refused command leaves the mark."""
-        if not self.store.supports(Feature.FORMAT_2):
-            return
         await self.known("node-1", "node-2")
         files = [self.store.apply(self.make.create(f"/{number}")) for number in range(20)]
         assert await self.mark("node-1") == 1

@@ -4,8 +4,6 @@ from callfs.errors import Conflict, FileNotFound, NotAFile, PermissionDenied
 from callfs.metadata.buckets.publishing import REQUEST, CreateAclToken, SetObjectAcl, SetPublication
 from callfs.metadata.commands import BeginImport, FinishImport, ImportRecords
 from callfs.metadata.export.reader import ExportReader
-from callfs.metadata.export_format import feature_of
-from callfs.metadata.features import Feature
 from callfs.metadata.system_attributes import PUBLIC
 from callfs.model import Principal
 from callfs.publishing import AccessBlock, PublicPolicy, Publishers
@@ -47,7 +45,6 @@ class PublishingContract(StoreTests):
         chunks, reader = [], ExportReader()
         await unguarded.export_metadata(self.store, chunks.append, 0, lambda _: None)
         records = tuple(filter(None, map(reader.line, b"".join(chunks).splitlines(keepends=True))))
-        assert [each.inode.path for each in records if feature_of(each) is Feature.FORMAT_4] == ["/b", "/b/acl"]
         self.store = await self.open_store()
         await self.apply(BeginImport(at=0, import_id="import"))
         await self.apply(ImportRecords(at=0, import_id="import", records=records))

@@ -1,4 +1,4 @@
-"""The contract of metadata stores for format 3: records, the change feed, and the rules that came with them."""
+"""The contract of metadata stores: records, the change feed, lock records and the conditions of writes."""
 
 import random
 
@@ -19,7 +19,7 @@ BOB = Principal("bob")
 NOTES = RecordKind("note", str)
 
 
-class Format3Tests(StoreTests):
+class RecordTests(StoreTests):
     """The base of the suites below."""
 
     def writing(self, *writes):
@@ -32,7 +32,7 @@ class Format3Tests(StoreTests):
         return [key for key, _ in await self.store.records(*prefix_range(prefix))]
 
 
-class RecordContract(Format3Tests):
+class RecordContract(RecordTests):
     """The record table and ``WriteRecords``."""
 
     async def test_records_are_ordered_bytewise(self):
@@ -151,7 +151,7 @@ def replay(changes):
     return tree
 
 
-class FeedContract(Format3Tests):
+class FeedContract(RecordTests):
     """The changes that commands append."""
 
     async def test_each_change_is_appended(self):
@@ -225,8 +225,8 @@ class FeedContract(Format3Tests):
         }
 
 
-class Format3RulesContract(Format3Tests):
-    """Lock records, and the fields that commands gained."""
+class LockAndWriteContract(RecordTests):
+    """Lock records, and the optional fields of writes and moves."""
 
     async def locked(self, path, token="t", user="alice", lifetime=HOUR, **fields):
         at = self.make.tick()

@@ -21,13 +21,13 @@ from callfs.metadata.storage.stored import Goal, damaged_ids, recorded, stored_o
 from callfs.metadata.storage.topology import NODE_REPORTS, NodeReport, topology_of
 from callfs.metadata.storage.walks import WALKS
 from callfs.model import ROOT_INODE_ID, LocalPlacement, Principal, ReplicationTask, S3Placement
-from tests.contract.metadata_records import Format3Tests
+from tests.contract.metadata_records import RecordTests
 from tests.support.commands import ADMIN
 
 A, B, C = (LocalPlacement(name) for name in "abc")
 
 
-class StorageContract(Format3Tests):
+class StorageContract(RecordTests):
     def registration(self, name, zone=None):
         fields = {"instance_id": name, "root_id": name, "api_endpoint": "", "zone": zone or name}
         return RegisterInstance(at=self.make.tick(), report=NodeReport(5, 6), **fields)

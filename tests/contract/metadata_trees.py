@@ -14,7 +14,6 @@ from callfs.errors import (
     PreconditionFailed,
 )
 from callfs.metadata.commands import AttributeChanges, TakeApart
-from callfs.metadata.features import Feature
 from callfs.model import Preconditions, Principal, S3Placement
 from tests.contract.metadata_base import StoreTests
 from tests.support.commands import ADMIN
@@ -188,8 +187,6 @@ class MoveContract(StoreTests):
 
     async def test_a_tree_makes_way(self) -> None:
         """With overwrite_tree what is at the destination goes in the same step, whatever is in it."""
-        if self.store.rules == 1:
-            return
         for path in ("/old/x/1", "/old/2", "/new/x/3", "/one", "/two"):
             await self.apply(self.make.create(path))
         await self.apply(self.make.move("/new", "/old", overwrite_tree=True))
@@ -204,8 +201,6 @@ class MoveContract(StoreTests):
 
     async def test_what_makes_no_way(self) -> None:
         """What belongs to another, or holds the source, isn't replaced, and nothing is changed."""
-        if self.store.rules == 1:
-            return
         await self.apply(self.make.create("/a/b/c", "alice"))
         await self.apply(self.make.create("/d/e", "bob"))
         await self.apply(self.make.make_directory("/mine/x", "alice"))
@@ -217,8 +212,6 @@ class MoveContract(StoreTests):
 
     async def test_properties_stay(self) -> None:
         """A file keeps its properties when its content is replaced, and a folder has some, too."""
-        if not self.store.supports(Feature.FORMAT_2):
-            return
         await self.apply(self.make.create("/f", headers={"cache-control": "no-store"}))
         await self.apply(self.make.change("/f", headers={"{urn:x}colour": "<colour/>"}))
         await self.apply(self.make.put("/f", headers={"content-language": "de"}))
@@ -228,25 +221,11 @@ class MoveContract(StoreTests):
         assert (await self.existing("/d")).headers == {"{urn:x}colour": "<colour/>"}
         await self.refused(self.make.change("/d", headers={"cache-control": "no-store"}), BadRequest)
 
-    async def test_no_path_in_the_tree_becomes_too_long(self) -> None:
-        """By the rules 1 a move is refused when any path below would be over 2,048 bytes, and done when none is."""
-        if self.store.rules > 1:
-            return
-        deep = "/d" + ("/" + "n" * 200) * 9 + "/é"
-        await self.apply(self.make.create(deep))
-        destination = "/" + "x" * (2048 - len(deep.encode()) + len(b"/d") - 1)
-        await self.refused(self.make.move("/d", destination + "x"), InvalidPath)
-        await self.apply(self.make.move("/d", destination))
-        assert max(len(path.encode()) for path in await self.listed_paths()) == 2048
-
     async def test_only_the_destination_has_to_be_short(self) -> None:
         """What gets a longer path below it is there again when the deepest directory with a name is moved up."""
         longest = ("/" + "n" * 255) * 16
         await self.apply(self.make.create("/d/e/f"))
         await self.apply(self.make.make_directory(longest[: -len("/d/e")]))
-        if self.store.rules == 1:
-            await self.refused(self.make.move("/d", longest[: -len("/d/e")] + "/d"), InvalidPath)
-            return
         await self.refused(self.make.move("/d", longest + "d"), InvalidPath)
         await self.apply(self.make.move("/d", longest[: -len("/d/e")] + "/d"))
         assert len((await self.listed_paths())[-1]) == paths.MAX_PATH_BYTES + len("/f")
@@ -343,7 +322,7 @@ class TreeRemovalContract(StoreTests):
             await self.apply(self.make.create(f"/a/b/{name}", "bob"))
         await self.apply(self.make.make_directory("/a/b/c"))
         await self.apply(self.make.remove("/a", principal=ADMIN, recursive=True))
-        for _ in range(6 if self.store.rules > 1 else 0):
+        for _ in range(6):
             step = TakeApart(at=self.make.tick(), garbage_not_before_at=self.make.now, limit=1)
             assert (await self.apply(step)).count == 1
             assert await self.store.verify() == []
