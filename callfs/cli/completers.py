@@ -24,7 +24,7 @@ TIMEOUT_SECONDS = 2.0
 MAX_ENTRIES = 10_000
 """The most entries that are read from a directory."""
 NAME = "name"
-"""The type of an item that must be quoted. The scripts of earlier releases cannot do that, and ignore this type."""
+"""The type of an item that must be quoted."""
 
 _CONTROL = re.compile("[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 

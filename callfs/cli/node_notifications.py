@@ -10,7 +10,7 @@ import msgspec
 
 from callfs.cli.administrator import local_client
 from callfs.cli.connect import connect
-from callfs.cli.notifications import Attempts, ask_for_test
+from callfs.cli.notifications import Attempts
 from callfs.cli.options import config_path, exit_if_invalid
 from callfs.client import CallFSError
 from callfs.config.loader import load, load_valid_parts
@@ -29,7 +29,7 @@ def try_notifications(config: Config) -> Attempts:
     """Try each of the node's URLs, through its daemon if possible."""
     if _is_serving(config):
         with local_client(config, _TIMEOUT_SECONDS) as client:
-            return ask_for_test(client)
+            return client.test_notification()
     click.echo("The daemon is not serving requests, so this command sends the test itself.", err=True)
     return _as_json(send_test(config.active_notifications, config.external_url))
 

@@ -1,4 +1,4 @@
-"""Asks a server for a test notification, and prints the results of notifications."""
+"""Prints the results of notifications."""
 
 import json
 import sys
@@ -8,18 +8,9 @@ import click
 
 from callfs.cli.connect import FAILURE_STATUS
 from callfs.cli.files.common import printable
-from callfs.client import CallFSError, Client, NotFound
 
 Attempts = list[dict[str, Any]]
 """The JSON form of :class:`callfs.jobs.notifications.delivery.Attempt`, for each receiver."""
-
-
-def ask_for_test(client: Client) -> Attempts:
-    """Make a server try each of its URLs."""
-    try:
-        return client.test_notification()
-    except NotFound:
-        raise CallFSError(f"the server at {client.url} is too old to send notifications; upgrade it") from None
 
 
 def print_attempts(attempts: Attempts, as_json: bool) -> None:

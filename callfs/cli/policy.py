@@ -190,9 +190,9 @@ def unset(path: str, fields: tuple[str, ...], unset_all: bool, dry_run: bool, se
             raise UsageFailure(f"specify either --all, or some of {', '.join(known).replace('_', '-')}")
         storage = dict.fromkeys(name for name in names or known if name in FIELDS)
         quota = dict.fromkeys(QUOTA_FIELDS[name] for name in names or known if name in QUOTA_FIELDS)
-        child_quota = dict.fromkeys(CHILD_QUOTA_FIELDS[name] for name in names if name in CHILD_QUOTA_FIELDS)
-        if unset_all:  # older servers and clusters refuse the field
-            child_quota = dict.fromkeys(client.policy(directory).child_quota)
+        child_quota = dict.fromkeys(
+            CHILD_QUOTA_FIELDS[name] for name in names or known if name in CHILD_QUOTA_FIELDS
+        )
         limits = _Limits(quota, child_quota)
         history = dict.fromkeys(name for name in names if name in HISTORY_FIELDS)
         access = dict.fromkeys(name for name in names if name in ACCESS_FIELDS)

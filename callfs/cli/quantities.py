@@ -1,6 +1,5 @@
 """The types of options that take a duration, a size or a time. :mod:`callfs.runtime.quantities` has the syntax."""
 
-from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 
 import click
@@ -45,8 +44,6 @@ class Duration(click.ParamType):  # type: ignore[type-arg]  # not generic in cli
         text = str(value)
         if text == self._off:
             return 0
-        with suppress(ValueError):
-            text = str(int(text))  # released options accept Python's spellings, such as +5 and 1_000
         seconds = None if self._needs_unit and is_bare_number(text) else seconds_from_text(text)
         if seconds is None or not self._limits[0] <= seconds <= self._limits[1]:
             self.fail(f"{text!r} is not {self._allowed}", param, ctx)

@@ -99,8 +99,8 @@ def _scan(client: DaemonClient, queue: bool) -> tuple[int, int, int]:
 
 
 def _findings(status: Any) -> list[str]:
-    redundancy = status.get("redundancy")  # older daemons do not assess it
-    return [] if redundancy is None else [*file_findings(redundancy["files"], redundancy), *gaps(redundancy)]
+    redundancy = status["redundancy"]
+    return [*file_findings(redundancy["files"], redundancy), *gaps(redundancy)]
 
 
 def _format_status(status: Any) -> list[str]:

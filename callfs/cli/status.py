@@ -11,7 +11,7 @@ from callfs.cli.connect import FAILURE_STATUS
 from callfs.cli.files.common import printable
 from callfs.cli.files.failures import UsageFailure, report_failures
 from callfs.cli.light import require_server
-from callfs.cli.notifications import Attempts, ask_for_test, print_attempts
+from callfs.cli.notifications import Attempts, print_attempts
 from callfs.cli.options import config_path, load_configuration
 from callfs.cli.status_report import fetch_report, render, unreachable_report
 from callfs.client import AuthenticationFailed, CallFSError, PermissionDenied
@@ -113,7 +113,7 @@ def _try_notifications(server: str) -> Attempts:
         attempts = try_notifications(config)
     else:
         with server_client(server) as client:
-            attempts = ask_for_test(client)
+            attempts = client.test_notification()
     if not attempts:
         raise CallFSError(
             "no receiver is configured; set notifications.urls or notifications.heartbeat_url, and run "

@@ -9,7 +9,6 @@ from callfs.cli.output import optional_size, table
 from callfs.cli.polling import poll
 from callfs.client import CallFSError, Client
 from callfs.storage.finding_codes import SUMMARIES, Code, Kind, Verdict, about
-from callfs.storage.finding_identity import identify
 
 _SETTLE_SECONDS = 3
 
@@ -18,7 +17,7 @@ def settled(fetch: Callable[[], dict[str, Any]]) -> dict[str, Any]:
     """Fetch the status. Wait briefly if it is incomplete, which is normal just after a start."""
 
     def is_complete(report: dict[str, Any]) -> bool:
-        return not any(code is Code.ASSESSMENT_INCOMPLETE for code, _ in map(identify, report["findings"]))
+        return not any(each["code"] == Code.ASSESSMENT_INCOMPLETE for each in report["findings"])
 
     return report if is_complete(report := fetch()) else poll(fetch, is_complete, _SETTLE_SECONDS)
 
@@ -26,7 +25,7 @@ def settled(fetch: Callable[[], dict[str, Any]]) -> dict[str, Any]:
 def fetch_report(client: Client) -> dict[str, Any]:
     """Return a server's report, with its nodes if they can be listed."""
     report = settled(client.status)
-    kinds = {subject.kind for _, subject in map(identify, report["findings"])}
+    kinds = {each["subject_kind"] for each in report["findings"]}
     if Kind.OTHER_NODES not in kinds:  # the store cannot list them
         with suppress(CallFSError):
             report["nodes"] = client.nodes()

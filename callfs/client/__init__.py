@@ -21,7 +21,6 @@ The package imports no server code. Apart from the fsspec adapter, it depends on
 ``copies.py``            The methods that copy a file
 ``tree_copies.py``       Has the server copy a directory
 ``readers.py``           The intents that say who should read a result
-``older_servers.py``     The fallback for servers that ignore intents
 ``links.py``             The methods for share links
 ``thumbnails.py``        :class:`Thumbnail` and its method
 ``tokens.py``            :class:`Token` and the method that signs one

@@ -86,7 +86,7 @@ class Key:
     :ivar ssh_fingerprint: the ``SHA256:`` fingerprint of an SSH key, or ``None`` for any other key.
     :ivar signing: whether the key can sign tokens.
     :ivar last_used_at: when the key was last used, or ``None`` if no use is recorded. It can be an hour behind.
-    :ivar never_used: whether the key is known to be unused. Versions up to 0.5.0 recorded no uses.
+    :ivar never_used: whether the key is known to be unused.
     """
 
     id: str
@@ -237,7 +237,6 @@ class AccountMethods(BaseClient):
         :param ssh_public_key: the text of an SSH public key to register for SFTP instead. Its comment is the
             default label.
         :param signing: whether the key can also sign tokens; see :meth:`token`. Its level is at most ``write``.
-            Servers up to 0.5.0 refuse it.
         """
         limits = {"level": level, "path": path_text(path), "expiry_seconds": expiry_seconds}
         kind = {"s3": s3 or None, "ssh_public_key": ssh_public_key, "signing": signing or None}

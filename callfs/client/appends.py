@@ -5,7 +5,6 @@ The write is conditional on the version that was read, and starts over if anothe
 response, only the same conditional write is repeated, which cannot succeed twice.
 """
 
-import os
 import shutil
 import tempfile
 from collections.abc import Mapping
@@ -23,7 +22,13 @@ from callfs.client.errors import (
 from callfs.client.readers import PRIVATE
 from callfs.client.retries import may_have_executed
 from callfs.client.values import Entry, Stored
-from callfs.client.writes import WriteMethods, encode_stored_headers, write_conditions
+from callfs.client.writes import (
+    WriteMethods,
+    attribute_headers,
+    encode_stored_headers,
+    intent_headers,
+    write_conditions,
+)
 
 _LOST_RACE = (PreconditionFailed, ContentChanged, FileAlreadyExists)
 """The errors that mean that another writer was faster."""
@@ -81,20 +86,22 @@ def _replace(
         tags = {**old.tags, **(tags or {})}
         metadata = {key.lower(): value for key, value in {**old.metadata, **(metadata or {})}.items()}
         attributes = encode_stored_headers(old.headers) | attributes
-    attributes |= client._attribute_headers(tags, metadata)
+    intent = PRIVATE if private else None
+    options = conditions | attributes | attribute_headers(tags, metadata) | intent_headers(intent)
     is_uncertain = False
 
-    def send(target: str, conditions: Mapping[str, str]) -> Stored:
-        return client._write(target, body, content_type or content_type_of(path), {**conditions, **attributes})
+    def send() -> Stored:
+        return client._with_readers(
+            client._write(path, body, content_type or content_type_of(path), options), intent
+        )
 
     def should_repeat(error: CallFSError) -> bool:
         nonlocal is_uncertain
         is_uncertain |= may_have_executed(error)
         return may_have_executed(error)
 
-    readers, token = PRIVATE if private else None, os.urandom(8).hex()
     try:
-        client._retries.run(lambda: client._store(path, conditions, send, readers, token, None), should_repeat)
+        client._retries.run(send, should_repeat)
     except CallFSError as error:
         if not is_uncertain:
             raise

@@ -21,7 +21,6 @@ from callfs.client.values import NOT_CALLFS
 
 PAGE_ENTRIES = 1000
 FILES = "/v1/files"
-STORED_KEY = re.compile(r"cfs_(?P<id>\w+)_[0-9a-f]{40}")
 
 _KEY = re.compile(r"[\x21-\x7e]+")
 
@@ -47,9 +46,6 @@ class BaseClient:
         self._origin = OriginCheck(self._connections.health)
         self._retries = Retries(patience_seconds)
         self.url = self._connections.url
-        self._stores_attributes = False
-        # Older servers would ignore the headers that set a mode or mtime, but they do not accept such a key.
-        self._sets_initial_attributes = STORED_KEY.fullmatch(key) is not None
 
     def __enter__(self) -> Self:
         return self

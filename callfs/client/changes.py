@@ -49,9 +49,9 @@ class ChangePage:
 
     :ivar cursor: the cursor for the next page. It can advance even if there are no changes.
     :ivar more: whether the feed continues after this page.
-    :ivar store_id: the ID of the server's metadata store. It needs ``rescan`` and a server after 0.3.0.
+    :ivar store_id: the ID of the server's metadata store. It needs ``rescan``.
     :ivar epoch: an ID that changes whenever a node starts or notices that the store went back in time. It needs
-        ``rescan`` and a server after 0.5.0, and is missing during an upgrade or while a start is unrecorded.
+        ``rescan``, and is missing while a start is unrecorded.
     """
 
     changes: Sequence[Change]
@@ -154,7 +154,7 @@ class ChangeMethods(BaseClient):
         :param wait_seconds: how long to wait if there is no change yet, at most 300.
         :param limit: the maximum number of changes, at most 1,000.
         :param rescan: whether to get one ``rescan`` if the cursor is too old, or your role or groups have changed.
-            Pass it in every call, including the first. Servers up to 0.3.0 ignore it.
+            Pass it in every call, including the first.
         :raises CursorExpired: the server no longer has all changes after the cursor.
         """
         return parse_page(self._json(_changes_request(path, cursor, wait_seconds, limit, rescan)))

@@ -1,11 +1,8 @@
 """The client's methods that copy a file, on its server or from another one."""
 
-import hashlib
-import os
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 
-from callfs.client import older_servers
 from callfs.client.arguments import ServerPath, path_text
 from callfs.client.base import path_target
 from callfs.client.bodies import CHUNK_BYTES, Progress, RangedBody, content_type_of
@@ -13,8 +10,14 @@ from callfs.client.connections import Request
 from callfs.client.errors import CallFSError, ConnectionFailed, ContentChanged, FileNotFound, PreconditionFailed
 from callfs.client.files import FileMethods, parse_stored, private_headers
 from callfs.client.readers import KEEP, PRIVATE, SOURCE, check_intent
-from callfs.client.values import READERS_HEADER, Entry, Stored
-from callfs.client.writes import WriteMethods, encode_stored_headers, write_conditions
+from callfs.client.values import Entry, Stored
+from callfs.client.writes import (
+    WriteMethods,
+    attribute_headers,
+    encode_stored_headers,
+    intent_headers,
+    write_conditions,
+)
 
 
 class CopyMethods(WriteMethods):
@@ -34,35 +37,16 @@ class CopyMethods(WriteMethods):
         Copy a file on the server. A new copy is private if its source is, or if it leaves a private directory.
 
         :param if_private: as for :meth:`write`.
-        :param share: whether only the source's own mode counts. Servers up to 0.3.0 make the copy private anyway.
+        :param share: whether only the source's own mode counts.
         :param readers: ``source`` to copy as ``callfs cp`` does, ``keep`` as ``cp --share`` does, or ``private``.
             A private copy then also closes the file that it replaces, which otherwise keeps its readers.
         """
         check_intent(readers, SOURCE, KEEP, PRIVATE)
         original, path, share = path_text(source), path_text(path), share or readers == KEEP
         query = {"copy_from": original} | ({"share": "true"} if share else {})
-
-        def send(path: str, headers: Mapping[str, str]) -> Stored:
-            method, headers = "PUT" if overwrite else "POST", {**headers, **private_headers(if_private)}
-            request = Request(method=method, target=path_target(path, query), headers=headers, repeatable=overwrite)
-            return parse_stored(self._execute(request))
-
-        if readers is None:
-            return send(path, {})
-        if self._accepts_intents(path):
-            return self._with_readers(send(path, {READERS_HEADER: readers}), readers)
-        existing = older_servers.find(self, path) if overwrite else None
-        if existing is not None or readers == PRIVATE:  # otherwise, an older server's own rule is the same
-            entry = self.stat(original)
-            if entry.is_private or (not share and self._is_copy_private(entry, path)):
-                return older_servers.copy_private(self, path, existing, send)
-        if readers == PRIVATE:  # the server's own copy would be readable at first
-            self.copy_from(
-                self, original, path, overwrite=overwrite, private=True, if_private=if_private, keep_mtime=False
-            )
-            return Stored(path, self.stat(path).etag or "", existing is None, PRIVATE)
-        stored = self._with_readers(send(path, {}), readers)
-        return older_servers.ensure_shared(self, original, stored) if share else stored
+        method, headers = "PUT" if overwrite else "POST", intent_headers(readers) | private_headers(if_private)
+        request = Request(method=method, target=path_target(path, query), headers=headers, repeatable=overwrite)
+        return self._with_readers(parse_stored(self._execute(request)), readers)
 
     def _is_copy_private(
         self, source: Entry, target: str | None, stat: Callable[[str], Entry] | None = None
@@ -124,18 +108,10 @@ class CopyMethods(WriteMethods):
                     raise CallFSError(f"the download failed: {error}") from error
 
             body = RangedBody(chunks, entry.size, progress, entry.sha256)
-            headers = self._attribute_headers(entry.tags, entry.metadata) | private_headers(if_private)
+            headers = attribute_headers(entry.tags, entry.metadata) | private_headers(if_private)
             headers |= encode_stored_headers(entry.headers)
             media_type, mtime = entry.content_type or content_type_of(path), entry.mtime if keep_mtime else None
-
-            def send(path: str, conditions: Mapping[str, str]) -> Stored:
-                all_headers = {**conditions, **headers}
-                return self._send_file(server.url + source, body, path, media_type, all_headers, mtime)
-
-            conditions = write_conditions(overwrite, None)
-            if entry.is_private if private is None else private:
-                token = hashlib.sha256(os.fsencode(f"{server.url}{source}:{path}")).hexdigest()[:16]
-                self._store(path, conditions, send, PRIVATE, token, if_private)
-            else:
-                send(path, conditions)
+            intent = PRIVATE if (entry.is_private if private is None else private) else None
+            headers |= write_conditions(overwrite, None) | intent_headers(intent)
+            self._with_readers(self._send_file(server.url + source, body, path, media_type, headers, mtime), intent)
         return entry

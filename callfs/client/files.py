@@ -6,7 +6,6 @@ from dataclasses import replace
 from datetime import datetime
 from http import HTTPStatus
 from pathlib import Path
-from typing import Any
 from urllib.parse import quote, unquote
 
 from callfs.client import local_files
@@ -69,7 +68,7 @@ class FileMethods(ReaderMethods):
 
         :param recursive: whether to include all descendants. A directory that the caller cannot read appears empty.
         :param max_depth: the maximum depth of a recursive listing. 0 lists only the directory's direct children.
-        :param details: whether readable files include all that :meth:`stat` returns. Servers up to 0.3.0 omit it.
+        :param details: whether readable files include all that :meth:`stat` returns.
         """
         query = {"details": "true"} if details else {}
         if not recursive:
@@ -114,7 +113,7 @@ class FileMethods(ReaderMethods):
         Yield the entries below a directory that meet all given conditions, in bytewise path order.
 
         :param query: words and quoted phrases that the path must all contain, at least one of them in the name.
-            ``2024 return`` finds ``/Taxes/2024/return.pdf``. Servers up to 0.4.0 refuse it.
+            ``2024 return`` finds ``/Taxes/2024/return.pdf``.
         :param words: words that the name must all contain. Case, accents and order are ignored.
         :param name: a pattern for the whole name, such as ``*.jpg``. Case is ignored.
         :param ignore_accents: whether ``name`` also ignores accents, so that ``resume*`` finds ``Résumé.pdf``.
@@ -212,15 +211,11 @@ class FileMethods(ReaderMethods):
         :param private: whether to make a new directory private.
         :param if_private: as for :meth:`write`.
         """
-        is_atomic = private and (self._sets_initial_attributes or self._accepts_intents(path_text(path)))
-        headers = private_headers(if_private) | ({CREATE_MODE: "0700"} if is_atomic else {})
+        headers = private_headers(if_private) | ({CREATE_MODE: "0700"} if private else {})
         request = Request(
             method="POST", target=path_target(path).rstrip("/") + "/", headers=headers, repeatable=True
         )
-        is_created = self._execute(request).status == HTTPStatus.CREATED
-        if is_created and private and not is_atomic:
-            self.change(path, mode=0o700)
-        return is_created
+        return self._execute(request).status == HTTPStatus.CREATED
 
     def move(
         self, source: ServerPath, path: ServerPath, *, overwrite: bool = False, if_match: str | None = None
@@ -288,7 +283,8 @@ class FileMethods(ReaderMethods):
         }
         # These fields do not change the entity tag, so the precondition still holds on a retry.
         changes = {name: value for name, value in fields.items() if value is not None}
-        self._patch(path, changes, match_headers(if_match), True)
+        request = json_request("PATCH", path_target(path), changes, match_headers(if_match))
+        self._execute(replace(request, repeatable=True))
 
     def remove(
         self,
@@ -305,7 +301,6 @@ class FileMethods(ReaderMethods):
         :param recursive: whether to delete a directory's contents as well.
         :param if_match: the entity tag that the file must still have.
         :param if_readable: whether you must still be able to read the entry, which its owner may have made private.
-            Servers up to 0.5.0 do not check this.
         :param permanent: whether to bypass the trash. This requires the level ``manage``.
         :return: how to restore the entry, or ``None`` if it was not retained.
         """
@@ -314,10 +309,13 @@ class FileMethods(ReaderMethods):
         headers = match_headers(if_match) | _readable_headers(if_readable)
         return parse_retention(self._execute(Request(method="DELETE", target=target, headers=headers)).headers)
 
-    def _patch(
-        self, path: ServerPath, fields: Mapping[str, Any], headers: Mapping[str, str], repeatable: bool
-    ) -> None:
-        self._execute(replace(json_request("PATCH", path_target(path), fields, headers), repeatable=repeatable))
+
+def find(client: FileMethods, path: str) -> Entry | None:
+    """Return the entry at a path, if there is one."""
+    try:
+        return client.stat(path)
+    except FileNotFound:
+        return None
 
 
 def parse_stored(response: Response) -> Stored:

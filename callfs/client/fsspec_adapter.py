@@ -37,11 +37,11 @@ from callfs.client.errors import (
     PreconditionFailed,
     RangeNotSatisfiable,
 )
+from callfs.client.files import find
 from callfs.client.fsspec_batches import Planner, descendants
 from callfs.client.fsspec_files import Appender, CompressingWriter, Reader, Writer
 from callfs.client.fsspec_transactions import ConcurrentTransaction
 from callfs.client.local_modes import is_private_mode
-from callfs.client.older_servers import find
 from callfs.client.parallel import IN_FLIGHT, ReadAhead, run_all
 from callfs.client.readers import DIRECTORY, EXPLICIT, KEEP, LOCAL, PRIVATE, SOURCE, directory_of
 from callfs.client.servers import DEFAULT_NAME, NAME, Server, find_login

@@ -99,8 +99,8 @@ class Access:
     :ivar owner_level: the level that ownership gives to the owner.
     :ivar others_level: the level of unrestricted users without a grant.
     :ivar private: the private entries among the path and its ancestors.
-    :ivar links: the working links of all users, or ``None`` if they were not requested or the server is too old.
-    :ivar copy_is_private: the answer to ``copy_to``, or ``None`` without it or if the server is too old.
+    :ivar links: the working links of all users, or ``None`` if they were not requested.
+    :ivar copy_is_private: the answer to ``copy_to``, or ``None`` without it.
     :ivar copy_intent: the same for ``readers="source"``: ``keep``, ``private``, or ``source`` if the copy is
         private unless its destination has explicit sharing.
     :ivar public_below: the descendants that have their own grant to ``anyone``. They are looked up with the links.
@@ -189,13 +189,6 @@ def _private(item: Mapping[str, str]) -> PrivateEntry:
     return PrivateEntry(path=item["path"], owner=item["owner"])
 
 
-def _has_access_as_other(response: Mapping[str, Any]) -> bool:
-    if "has_access_as_other" in response:
-        return bool(response["has_access_as_other"])
-    # Versions up to 0.6.0 say this only in a text, which can no longer change.
-    return any(reason.startswith("other users") for reason in response["reasons"])
-
-
 def _parse(response: Mapping[str, Any]) -> Access:
     grants = (
         Grant(
@@ -226,5 +219,5 @@ def _parse(response: Mapping[str, Any]) -> Access:
             AccessKey(id=each["id"], user=each["user"], level=each["level"])
             for each in response.get("signing_keys", ())
         ),
-        has_access_as_other=_has_access_as_other(response),
+        has_access_as_other=response["has_access_as_other"],
     )

@@ -76,7 +76,7 @@ class HistoryItem:
     :ivar is_firm: whether the item cannot be purged before it expires.
     :ivar is_partial: whether a part of the tree has been purged.
     :ivar is_stranded: whether it is your file in another user's private directory. Its restore needs a destination.
-    :ivar device: the credential that ``retained_by`` used. Servers up to 0.5.0 do not report it.
+    :ivar device: the credential that ``retained_by`` used.
     :ivar written_by: the credential that wrote this content, if it was recorded.
     :ivar written_at: when it did so, by the server's clock.
     """
@@ -312,7 +312,7 @@ class HistoryMethods(BaseClient, ABC):
         :param dry_run: whether to only report the steps.
         :param renames: whether to also undo the renames and moves within the path. Otherwise they are problems.
         :param user: undo only this user's changes, including the renames. The later changes of others stay, and
-            the path ``/`` stands for everything that you can write. Servers up to 0.5.0 refuse this.
+            the path ``/`` stands for everything that you can write.
         :param key_id: likewise for one key or session, which may have been revoked.
         :param trash_new: whether the files that only this user or key wrote go to the trash.
         :param on_step: called with each step as soon as the server has reported it.
@@ -361,7 +361,6 @@ class HistoryMethods(BaseClient, ABC):
         Return the grants and links of the deleted entries at and below a path that you can read.
 
         :param user: list only this user's grants and links. Only administrators can name another user.
-        :raises NotFound: the server is version 0.4.0 or older.
         """
         target = f"{_target(_TRASH_ACCESS, path)}?{urlencode(_query(user=user))}"
         return _parse_ways(self._json(Request(method="GET", target=target, repeatable=True)), "items")

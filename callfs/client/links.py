@@ -8,7 +8,7 @@ from urllib.parse import quote
 from callfs.client.arguments import ServerPath, path_text
 from callfs.client.base import BaseClient, json_request
 from callfs.client.connections import Request
-from callfs.client.errors import BadRequest, NotAFile
+from callfs.client.errors import NotAFile
 from callfs.client.values import Link, OwnLink, parse_own_link
 
 _LINKS = "/v1/links"
@@ -38,7 +38,7 @@ class LinkMethods(BaseClient):
         :param upload: whether to create an upload link. It lets others upload any number of files to the directory
             without seeing its contents.
         :param include_private: whether a download link to a directory shows your private entries in it. By default,
-            it does unless sharing is explicit there. Servers up to 0.4.0 refuse this option.
+            it does unless sharing is explicit there.
         """
         payload = {"path": path_text(path), "expiry_seconds": seconds, "max_uses": max_uses, "password": password}
         if include_private is not None:
@@ -61,15 +61,8 @@ class LinkMethods(BaseClient):
             target is no longer visible belongs to the root.
         """
         query = {"all": "true"} if all_users else {}
-        if not (top := posixpath.normpath("/" + path_text(path).lstrip("/")).rstrip("/")):
-            return self._links(query)
-        try:
-            links = self._links(query | {"path": top})
-        except BadRequest:  # servers up to 0.5.0 refuse or ignore the parameter
-            links = self._links(query)
-        return [each for each in links if f"{each.path or each.deleted_path or ''}/".startswith(f"{top}/")]
-
-    def _links(self, query: dict[str, str]) -> list[OwnLink]:
+        if top := posixpath.normpath("/" + path_text(path).lstrip("/")).rstrip("/"):
+            query["path"] = top
         return [parse_own_link(item) for item in self._pages(_LINKS, query, "links")]
 
     def link_address(self, link_id: str) -> str:

@@ -200,7 +200,7 @@ def _open_resumable(path: Path, dir_fd: int | None, mode: int) -> int | None:
 
 
 def _delete_stale_partials(path: Path, stem: str, dir_fd: int | None) -> None:
-    """Delete the partial files of older versions of the content, which can no longer be resumed."""
+    """Delete the partial files of previous content, which can no longer be resumed."""
     # This runs for every large file, so it must be fast in a directory that contains many of them.
     for name in [name for name in _names(path.parent, dir_fd) if name.endswith(PARTIAL_SUFFIX)]:
         if name != path.name and (match := PARTIAL_NAME.fullmatch(name)) and match[1] == stem:

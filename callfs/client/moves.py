@@ -30,7 +30,7 @@ class Reader:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Moved:
     """
-    The effects of a move on access. Servers up to version 0.4.0 report none.
+    The effects of a move on access.
 
     :ivar gains: the new readers, if the entry has moved to another directory.
     :ivar loses: likewise, the former readers of the entry or of the one that it has replaced.

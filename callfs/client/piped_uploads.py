@@ -15,7 +15,7 @@ from urllib.parse import unquote
 from callfs.client import calls
 from callfs.client.bodies import Body, body_of
 from callfs.client.connections import Request, Response
-from callfs.client.errors import CallFSError, ContentDamaged, NotFound
+from callfs.client.errors import CallFSError, ContentDamaged
 from callfs.client.resumed_uploads import UPLOADS, SendOnce, encode_metadata, etag_of, is_transient
 from callfs.client.retries import Retries
 from callfs.client.values import READERS_HEADER, Stored
@@ -38,8 +38,7 @@ def send(
     :param target: the request target of the file.
     :param metadata: the upload metadata.
     :param conditions: the precondition headers for the write.
-    :return: the stored file, or a body for the caller to send in a single request if the content is small or the
-        server does not support resumable uploads.
+    :return: the stored file, or a body for the caller to send in a single request if the content is small.
     """
     parts = _parts(iter(body))
     first = next(parts, b"")
@@ -48,12 +47,9 @@ def send(
     replaces = retries.run(lambda: etag_of(send_once, target), is_transient) is not None
     headers = {**conditions, "Upload-Defer-Length": "1", "Upload-Metadata": encode_metadata(metadata)}
     create = Request(method="POST", target=UPLOADS, headers=headers)
-    try:
-        # If a retry creates a second upload, the first one stays empty and eventually expires.
-        created = retries.run(lambda: _execute(send_once, create), is_transient)
-        url = f"{UPLOADS}/{created.headers['Location'].rpartition('/')[2]}"
-    except NotFound:
-        return Body(lambda: chain((first,), parts), None, repeatable=False)
+    # If a retry creates a second upload, the first one stays empty and eventually expires.
+    created = retries.run(lambda: _execute(send_once, create), is_transient)
+    url = f"{UPLOADS}/{created.headers['Location'].rpartition('/')[2]}"
     response = _Upload(send_once, retries, url).run(chain((first,), parts))
     return Stored(
         unquote(response.headers["X-CallFS-Path"]),

@@ -42,7 +42,7 @@ class Policy:
     :ivar held_until: when that reduction takes effect.
     :ivar s3: the bucket's versioning, object lock and lifecycle rules in the API's format, if it has any.
     :ivar may_publish: who may publish in the bucket, if it sets that.
-    :ivar sharing: ``explicit`` or ``modes``, or ``None`` if the server is too old to have a sharing policy.
+    :ivar sharing: ``explicit`` or ``modes``.
     :ivar sharing_source: the directory that this value comes from, or ``None`` for the default.
     """
 

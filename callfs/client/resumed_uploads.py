@@ -72,7 +72,6 @@ class Uploader:
         target: str,
         metadata: Mapping[str, str],
         conditions: Mapping[str, str],
-        finish: Callable[[Stored], Stored],
         first_attempt: Callable[[], Stored | None] | None = None,
     ) -> Stored:
         """
@@ -83,10 +82,8 @@ class Uploader:
         :param target: the request target of the file.
         :param metadata: the upload metadata.
         :param conditions: the headers for the write's preconditions, tags and user metadata.
-        :param finish: called with the result of a resumable upload, and returns the final one.
         :param first_attempt: sends the file in one request, and returns ``None`` if that was cut. It is not called
             if an earlier call was interrupted.
-        :raises callfs.client.errors.NotFound: the server does not support resumable uploads.
         """
         # Identify the upload by digest. The content can change while the size and mtime stay the same, and the
         # server verifies the digest that it was given when the upload was created.
@@ -114,7 +111,7 @@ class Uploader:
                 raise
             state.clear()
         path, readers = unquote(response.headers["X-CallFS-Path"]), response.headers.get(READERS_HEADER)
-        return finish(Stored(path, response.headers["ETag"], not replaces, readers))
+        return Stored(path, response.headers["ETag"], not replaces, readers)
 
     @contextmanager
     def _unsaved_state(self) -> Iterator[_UploadState]:

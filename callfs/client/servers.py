@@ -105,11 +105,7 @@ def load(path: Path) -> dict[str, Server]:
 def save(path: Path, servers: Mapping[str, Server]) -> None:
     """Write all servers, replacing the file atomically."""
     local_os.makedirs(path.parent, 0o700, exist_ok=True)
-    saved = {name: asdict(server) for name, server in servers.items()}
-    for fields in saved.values():
-        if fields["address"] is None:
-            del fields["address"]  # older versions reject a file with an unknown field
-    text = json.dumps(saved, indent=2)
+    text = json.dumps({name: asdict(server) for name, server in servers.items()}, indent=2)
     temporary = path.with_suffix(f".{os.getpid()}")
     temporary.unlink(missing_ok=True)
     descriptor = local_os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)

@@ -1,4 +1,4 @@
-"""Thumbnails. Older servers ignore options that they do not know, so each result is checked."""
+"""Thumbnails: the value, and the client's method."""
 
 import struct
 from dataclasses import dataclass, field
@@ -7,9 +7,9 @@ from typing import Literal
 from callfs.client.arguments import ServerPath, path_text
 from callfs.client.base import BaseClient, path_target
 from callfs.client.connections import Request
-from callfs.client.errors import BadRequest, ContentDamaged
+from callfs.client.errors import ContentDamaged
 
-_JPEG, _WEBP = "image/jpeg", "image/webp"
+_JPEG = "image/jpeg"
 _JPEG_FRAME_MARKERS = (0xFFC0, 0xFFC1, 0xFFC2)
 
 
@@ -46,7 +46,7 @@ class ThumbnailMethods(BaseClient):
         :param fit: ``square`` to crop the picture.
         :param format: ``webp`` to always get WebP. By default, only a transparent picture is not a JPEG.
         :raises UnsupportedMediaType: the file has no thumbnail.
-        :raises BadRequest: the server cannot make this thumbnail. Those up to 0.5.0 lack ``fit`` and ``format``.
+        :raises BadRequest: the server cannot make this thumbnail.
         """
         if fit not in (None, "square"):
             raise ValueError(f"fit must be 'square' or None, not {fit!r}")
@@ -58,9 +58,6 @@ class ThumbnailMethods(BaseClient):
 
         def fetch() -> tuple[bytes, str]:
             response = self._send_once(request)
-            if "X-CallFS-Type" in response.headers:  # this is the file itself, which can be huge
-                response.close()
-                raise BadRequest(f"{self.url} is too old to make thumbnails; upgrade it")
             return response.read(), response.headers.get("Content-Type", "")
 
         data, content_type = self._retries.run(fetch, self._retry_predicate(request))
@@ -68,8 +65,6 @@ class ThumbnailMethods(BaseClient):
             width, height = _jpeg_size(data) if content_type == _JPEG else _webp_size(data)
         except ValueError, struct.error:
             raise ContentDamaged(f"the thumbnail of {path_text(path)} is not a JPEG or WebP image") from None
-        if (fit and width != height) or (format and content_type != _WEBP):
-            raise BadRequest(f"{self.url} is too old for a thumbnail's fit and format; upgrade it, or omit them")
         return Thumbnail(data, content_type, width, height)
 
 

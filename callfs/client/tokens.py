@@ -12,10 +12,11 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 
 from callfs.client.arguments import ServerPath, path_text, time_text
-from callfs.client.base import STORED_KEY, BaseClient, path_target
+from callfs.client.base import BaseClient, path_target
 from callfs.client.errors import InvalidPath
 from callfs.client.names import check_name
 
+_STORED_KEY = re.compile(r"cfs_(?P<id>\w+)_[0-9a-f]{40}")
 _OPERATIONS = ("read", "list", "create", "replace", "thumbnail")
 _HOUR_SECONDS = 3600
 _MAX_SECONDS = 7 * 24 * _HOUR_SECONDS
@@ -73,11 +74,11 @@ class TokenMethods(BaseClient):
         :param sub: the application's user. It appears in the log, and separates users' resumable uploads.
         :param max_age: the number of seconds for which a browser may cache a file.
         :param filename: the name under which a browser saves the file. Add ``?download=true`` to the URL to save
-            the file instead of displaying it. Servers up to 0.6.0 refuse this claim and ``thumbnail``.
+            the file instead of displaying it.
         :raises InvalidPath: the path is not canonical.
         :raises ValueError: another claim is invalid, or the key cannot be a signing key.
         """
-        key = STORED_KEY.fullmatch(self._key)
+        key = _STORED_KEY.fullmatch(self._key)
         if key is None:
             raise ValueError("this API key cannot sign tokens; create one with 'callfs key create --signing'")
         path, operations = _canonical(path), _operations(ops)

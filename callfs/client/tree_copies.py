@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from callfs.client import calls
-from callfs.client.base import json_request
+from callfs.client.base import BaseClient, json_request
 from callfs.client.connections import Request
 from callfs.client.errors import (
     ApiError,
@@ -18,7 +18,7 @@ from callfs.client.errors import (
     PermissionDenied,
     parse_error_response,
 )
-from callfs.client.readers import ReaderMethods, directory_of
+from callfs.client.readers import directory_of
 from callfs.client.retries import GATEWAY_STATUSES
 from callfs.client.values import READERS_HEADER
 
@@ -48,7 +48,7 @@ class Result:
 class TreeCopy:
     """One copy. As with a copy file by file, the entries appear at once, and stay after a failure."""
 
-    def __init__(self, client: ReaderMethods, source: str, path: str) -> None:
+    def __init__(self, client: BaseClient, source: str, path: str) -> None:
         self._client = client
         self._source = source
         self._path = path
@@ -60,8 +60,6 @@ class TreeCopy:
 
         :raises callfs.client.FileNotFound: the parent of the new path does not exist.
         """
-        if not self._client._accepts_intents(self._path):
-            return False
         order = {
             "directory": directory_of(self._path),
             "entries": [{"source": self._source, "name": self._path.rstrip("/").rpartition("/")[2]}],

@@ -114,9 +114,9 @@ class OwnLink:
     :ivar is_upload: whether the link lets others upload files to the directory.
     :ivar max_uses: the number of allowed transfers, or 0 if they are unlimited.
     :ivar uses: the number of completed transfers. Unlimited transfers are not counted.
-    :ivar created_by: the user who created the link, or ``None`` if the server is too old to report it.
+    :ivar created_by: the user who created the link.
     :ivar include_private: whether a download link to a directory shows its creator's private entries. It is
-        ``None`` for other links, and if the server is too old.
+        ``None`` for other links.
     :ivar deleted_path: the path of a target that is in the trash. The link works again after a restore.
     """
 

@@ -1,13 +1,10 @@
 """The client's methods that upload content."""
 
-import hashlib
 import os
 import re
-import socket
 import stat
 from base64 import b64encode
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
@@ -16,7 +13,7 @@ from pathlib import Path
 from typing import BinaryIO
 from urllib.parse import quote, urlencode
 
-from callfs.client import older_servers, piped_uploads, resumed_uploads
+from callfs.client import piped_uploads, resumed_uploads
 from callfs.client.arguments import ServerPath, path_text
 from callfs.client.base import path_target
 from callfs.client.bodies import (
@@ -37,11 +34,10 @@ from callfs.client.errors import (
     CallFSError,
     ContentDamaged,
     InsufficientStorage,
-    NotFound,
     PreconditionFailed,
     RateLimited,
 )
-from callfs.client.files import SEARCH, FileMethods, match_headers, parse_stored, private_headers
+from callfs.client.files import FileMethods, match_headers, parse_stored, private_headers
 from callfs.client.readers import DIRECTORY, KEEP, LOCAL, PRIVATE, check_intent
 from callfs.client.retries import is_cut, may_have_executed
 from callfs.client.values import (
@@ -58,10 +54,10 @@ from callfs.client.values import (
 
 _METADATA_KEY = re.compile(r"[A-Za-z0-9_.-]+")
 _SET_MTIME = "X-CallFS-Set-MTime"
-_RESUMABLE_REFUSALS = (NotFound, InsufficientStorage, RateLimited, PreconditionFailed)
+_RESUMABLE_REFUSALS = (InsufficientStorage, RateLimited, PreconditionFailed)
 """
-The errors after which one request may succeed, or give a better error. The server has no resumable uploads, no room
-for one on its own disk, or a conflict, for which they have only one status.
+The errors after which one request may succeed, or give a better error. The server has no room for a resumable
+upload on its own disk, or a conflict, for which such uploads have only one status.
 """
 
 
@@ -98,15 +94,13 @@ class WriteMethods(FileMethods):
         :param private: whether to make the file private. Other users cannot read the new content at any time.
         :param readers: ``private``; ``keep`` for the readers of the replaced file, or else of the directory; or
             ``local`` if other users cannot read the local original, which leaves the choice to the directory's
-            sharing policy. With servers up to 0.4.0, ``local`` means ``private``.
+            sharing policy.
         :param if_private: a directory above the path that must still be private. Otherwise, nothing is written and
-            :class:`~callfs.client.PreconditionFailed` is raised. Servers before 0.3.0 do not check this.
+            :class:`~callfs.client.PreconditionFailed` is raised.
         :param tags: the file's tags. They replace those of an existing file, as ``metadata`` does.
         :param metadata: the file's user metadata. Keys and values must be ASCII.
         :param headers: response headers to serve with the file: ``Cache-Control``, ``Content-Disposition``,
-            ``Content-Encoding`` and ``Content-Language``. Servers up to 0.5.0 get them just after the content of a
-            resumable upload, which then needs the level ``write``. That concerns streams from 16 MiB, local files
-            from 32 MiB, other content above 90 MiB, and interrupted uploads.
+            ``Content-Encoding`` and ``Content-Language``.
         :param progress: called with the number of bytes just sent.
         """
         path = path_text(path)
@@ -114,33 +108,10 @@ class WriteMethods(FileMethods):
             content = iter(partial(read_chunk, content.read1), b"")
         body, media_type = body_of(content, progress), content_type or content_type_of(path)
         attributes = encode_stored_headers(headers or {})
-        attributes |= self._attribute_headers(tags, metadata) | private_headers(if_private)
-
-        def send(path: str, conditions: Mapping[str, str]) -> Stored:
-            return self._write(path, body, media_type, {**conditions, **attributes})
-
-        conditions = write_conditions(overwrite, if_match)
-        return self._store(path, conditions, send, _intent(private, readers), os.urandom(8).hex(), if_private)
-
-    def _attribute_headers(
-        self, tags: Mapping[str, str] | None, metadata: Mapping[str, str] | None
-    ) -> dict[str, str]:
-        """Return the headers for tags and user metadata, after checking that the server would not ignore them."""
-        for key, value in (metadata or {}).items():
-            if _METADATA_KEY.fullmatch(key) is None or not (value.isascii() and value.isprintable()):
-                raise ValueError(
-                    f"the metadata {key!r} must be ASCII, and its key can contain only letters, digits and -_."
-                )
-        headers = {METADATA_PREFIX + key: value for key, value in (metadata or {}).items()}
-        if tags:
-            headers[TAGS_HEADER] = urlencode(tags, quote_via=quote, errors="surrogateescape")
-        if headers and not self._stores_attributes:
-            try:
-                self._json(Request(method="GET", target=f"{SEARCH}/?limit=1", repeatable=True))
-            except NotFound as error:
-                raise NotFound(f"{self.url} is too old to store tags and user metadata", code=error.code) from error
-            self._stores_attributes = True
-        return headers
+        attributes |= attribute_headers(tags, metadata) | private_headers(if_private)
+        intent = _intent(private, readers)
+        options = write_conditions(overwrite, if_match) | attributes | intent_headers(intent)
+        return self._with_readers(self._write(path, body, media_type, options), intent)
 
     def _write(
         self, path: str, body: Body, media_type: str, conditions: Mapping[str, str], mtime: datetime | None = None
@@ -212,71 +183,16 @@ class WriteMethods(FileMethods):
             metadata = {"path": path, "filetype": media_type, "overwrite": "true", **_header_metadata(headers)}
             sent = piped_uploads.send(self._send_once, self._retries, body, path_target(path), metadata, headers)
             if isinstance(sent, Stored):
-                stored = self._ensure_headers(self._verify(path, sent, body), headers)
-                return self._ensure_mtime(path, stored, mtime)
+                return self._verify(path, sent, body)
             body = sent
         headers["Content-Type"] = media_type
-        if body.repeatable:
-            headers["Content-Digest"] = f"sha-256=:{b64encode(body.digest()).decode()}:"
+        headers["Content-Digest"] = f"sha-256=:{b64encode(body.digest()).decode()}:"
         request = Request(method="PUT", target=path_target(path), headers=headers, body=body, restarts=restarts)
-        response = self._execute(replace(request, repeatable=_is_idempotent(conditions)))
-        stored = parse_stored(response) if body.repeatable else self._verify(path, parse_stored(response), body)
-        return stored if "X-CallFS-MTime" in response.headers else self._ensure_mtime(path, stored, mtime)
+        return parse_stored(self._execute(replace(request, repeatable=_is_idempotent(conditions))))
 
-    def _ensure_mtime(self, path: str, stored: Stored, mtime: datetime | None) -> Stored:
-        """Set the mtime of a written file separately, if the server may have ignored the request header."""
-        if mtime is not None and not self._sets_initial_attributes:
-            # If another client has already replaced the file, leave the mtime of its content alone.
-            with suppress(PreconditionFailed):
-                self.change(path, mtime=mtime, if_match=stored.etag)
-        return stored
-
-    def _ensure_headers(self, stored: Stored, sent: Mapping[str, str]) -> Stored:
-        """Set the stored headers after a resumable upload, if the server has ignored them."""
-        headers = {name: header_text(value) for name, value in sent.items() if name in STORED_HEADERS}
-        if headers and not self._has_headers(stored, headers):
-            outcome = f"{stored.path} was written, but its headers could not be set"
-            try:
-                self.change(stored.path, headers=headers, if_match=stored.etag)
-            except (
-                PreconditionFailed,
-                NotFound,
-            ) as error:  # to the caller, these would mean that nothing was written
-                raise CallFSError(f"{outcome}, because it has since been replaced, moved or deleted") from error
-            except CallFSError as error:
-                error.add_note(outcome)
-                raise
-        return stored
-
-    def _has_headers(self, stored: Stored, headers: Mapping[str, str]) -> bool:
-        try:
-            entry = self.stat(stored.path)
-        except CallFSError:
-            return False
-        found = {name.lower(): value for name, value in entry.headers.items()}
-        return entry.etag == stored.etag and all(found.get(name, "") == headers[name].strip() for name in headers)
-
-    def _store(
-        self,
-        path: str,
-        conditions: Mapping[str, str],
-        send: older_servers.Send,
-        readers: str | None,
-        token: str,
-        if_private: ServerPath | None,
-    ) -> Stored:
-        """Write a file with an optional intent. See :func:`callfs.client.older_servers.write_private`."""
-        if readers is None:
-            return send(path, conditions)
-        if self._accepts_intents(path):
-            return self._with_readers(send(path, {**conditions, READERS_HEADER: readers}), readers)
-        if readers == KEEP:
-            return self._with_readers(send(path, conditions), readers)
-        return older_servers.write_private(self, path, conditions, send, token, if_private)
-
-    def _with_readers(self, stored: Stored, intent: str) -> Stored:
+    def _with_readers(self, stored: Stored, intent: str | None) -> Stored:
         """Look up the readers of a written file if the response lacks them, as that of a resumed upload can."""
-        if stored.readers is not None:
+        if intent is None or stored.readers is not None:
             return stored
         if self.stat(stored.path).is_private:
             return replace(stored, readers=PRIVATE)
@@ -315,17 +231,11 @@ class WriteMethods(FileMethods):
         path = path_text(path)
         media_type, conditions = content_type or content_type_of(path), write_conditions(overwrite, if_match)
         attributes = encode_stored_headers(headers or {})
-        attributes |= self._attribute_headers(tags, metadata) | private_headers(if_private)
+        attributes |= attribute_headers(tags, metadata) | private_headers(if_private)
+        intent = _intent(private, readers)
+        options = conditions | attributes | intent_headers(intent)
         with Path(source).open("rb") as file:
-
-            def send(path: str, conditions: Mapping[str, str]) -> Stored:
-                return self._upload(file, path, media_type, {**conditions, **attributes}, progress, sha256)
-
-            # Every attempt uses the same temporary name, so that it can resume the previous one.
-            token = hashlib.sha256(os.fsencode(f"{socket.gethostname()}:{os.path.abspath(source)}:{path}"))
-            return self._store(
-                path, conditions, send, _intent(private, readers), token.hexdigest()[:16], if_private
-            )
+            return self._with_readers(self._upload(file, path, media_type, options, progress, sha256), intent)
 
     def _upload(
         self,
@@ -361,9 +271,7 @@ class WriteMethods(FileMethods):
         """Send a file. Unless it is small, a later call with the same ``source`` can resume the upload."""
         if body.size < resumed_uploads.MIN_RESUMABLE_BYTES:
             return self._put_or_resume(source, body, path, media_type, conditions, mtime)
-        with suppress(NotFound):  # the server does not support resumable uploads
-            return self._send_in_parts(source, body, path, media_type, conditions, mtime)
-        return self._put(path, body, media_type, conditions, mtime)
+        return self._send_in_parts(source, body, path, media_type, conditions, mtime)
 
     def _send_in_parts(
         self,
@@ -381,8 +289,7 @@ class WriteMethods(FileMethods):
         metadata |= {"mtime": mtime.isoformat()} if mtime else {}
         metadata |= _header_metadata(conditions)
         uploader = resumed_uploads.Uploader(self.url, self._send_once, self._retries)
-        ensure_headers = partial(self._ensure_headers, sent=conditions)
-        return uploader.send(source, body, path_target(path), metadata, conditions, ensure_headers, first_attempt)
+        return uploader.send(source, body, path_target(path), metadata, conditions, first_attempt)
 
     def _verify(self, path: str, stored: Stored, body: Body) -> Stored:
         entry = self.stat(path)
@@ -417,6 +324,24 @@ def _intent(private: bool, readers: str | None) -> str | None:
     if private and readers not in (None, PRIVATE):
         raise ValueError(f"private=True contradicts readers={readers!r}; give only one of them")
     return PRIVATE if private else readers
+
+
+def intent_headers(intent: str | None) -> dict[str, str]:
+    """Return the header that states an optional intent."""
+    return {} if intent is None else {READERS_HEADER: intent}
+
+
+def attribute_headers(tags: Mapping[str, str] | None, metadata: Mapping[str, str] | None) -> dict[str, str]:
+    """Return the request headers that store tags and user metadata with a file."""
+    for key, value in (metadata or {}).items():
+        if _METADATA_KEY.fullmatch(key) is None or not (value.isascii() and value.isprintable()):
+            raise ValueError(
+                f"the metadata {key!r} must be ASCII, and its key can contain only letters, digits and -_."
+            )
+    headers = {METADATA_PREFIX + key: value for key, value in (metadata or {}).items()}
+    if tags:
+        headers[TAGS_HEADER] = urlencode(tags, quote_via=quote, errors="surrogateescape")
+    return headers
 
 
 def encode_stored_headers(headers: Mapping[str, str]) -> dict[str, str]:

@@ -2,8 +2,6 @@
 
 import json
 import re
-import subprocess
-import sys
 from contextlib import ExitStack, closing
 
 import pytest
@@ -181,17 +179,6 @@ def test_s3(node):
     for target in ("/", "/photos", "/photos/missing", "/photos/a.jpg?tagging"):
         assert is_private(s3("GET", target))
         assert is_private(s3.send("GET", target))
-
-
-def test_released_client_reads_stored_headers(node, format_5_code):
-    script = """if True:
-        import json, ssl, sys
-        from callfs.client import Client
-        client = Client(sys.argv[1], sys.argv[2], tls=ssl.create_default_context(cafile=sys.argv[3]))
-        print(json.dumps([dict(client.stat(f"/photos/{name}").headers) for name in ("a.jpg", "fresh")]))
-    """
-    command = [sys.executable, "-c", script, node.origin, node.keys["alice"], node.cert_path]
-    assert json.loads(subprocess.check_output(command, cwd=format_5_code)) == [{}, {"cache-control": "max-age=60"}]
 
 
 @pytest.fixture(params=["", "proxy_ignore_headers Cache-Control Expires;"], ids=["obeying", "ignoring"])

@@ -63,14 +63,6 @@ def test_one_search_covers_everything_that_is_readable(member):
         expect(member.get_by_role("option")).to_have_count(count)
 
 
-def test_a_search_on_a_node_that_is_not_upgraded(member):
-    refusal = {"code": "BAD_REQUEST", "message": "a search has no query parameter 'query'; it takes words, name"}
-    member.route(lambda url: "&query=" in url, lambda route: route.fulfill(status=400, json=refusal))
-    member.fill("#search", '"resume final"')
-    member.keyboard.press("Enter")
-    expect(member.get_by_text("1 match by name only")).to_be_visible()
-
-
 def test_recent_files(member, node):
     member.click("#recent")
     shows(member, "Re\u0301sume\u0301 final.txt")

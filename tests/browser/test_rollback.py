@@ -112,8 +112,8 @@ def test_the_timeline_adds_up_pages_and_keeps_the_exact_time(tablet, page):
         button(page, "Preview").click()
     button(page, "Back").click()
 
-    # A node of 0.6.0 does not have the route.
-    page.route("**/v1/timeline/**", lambda route: route.fulfill(status=404, json={"message": "no such route"}))
+    # The time can be entered even if the timeline fails.
+    page.route("**/v1/timeline/**", lambda route: route.fulfill(status=500, json={"message": "failed"}))
     with page.expect_request(re.compile(r"after=.*A29%3A59\.999999Z&until=.*A06\.000000Z")):
         button(page, "Zoom in").press("Enter")
     expect(page.get_by_role("heading", name="Changes over time")).to_be_focused()

@@ -289,14 +289,6 @@ def test_finished_upload_of_a_deleted_file(page, alice, home, tmp_path):
     assert page.evaluate("localStorage.getItem('callfs-uploads')") is None
 
 
-def test_large_file_without_resumable_uploads(page, alice, home, tmp_path):
-    (tmp_path / "film").write_bytes(b"film" * 3_000_000)
-    page.route("**/v1/uploads", lambda route: route.fulfill(status=404, body="{}"))
-    page.set_input_files("#pick-files", str(tmp_path / "film"))
-    page.wait_for_selector("text=Uploads finished")
-    assert alice.content(f"{home}/film") == b"film" * 3_000_000
-
-
 def test_failure_is_not_reported_as_success(page, admin, home, folder):
     # Concurrent uploads can exceed a quota together, so the picture must exceed it on its own.
     admin.set_policy(home, quota={"bytes": len(picture()) - 1})

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from callfs.client import Client, policies
+from callfs.client import Client
 from callfs.client.connections import ConnectionPool
 from tests.acceptance.conftest import alice, daemon, daemon_share, home, secure_share, start_daemon, worker_share
 from tests.support.daemon import Daemon
@@ -61,15 +61,6 @@ def ignored_header(monkeypatch):
         return send(pool, request)
 
     monkeypatch.setattr(ConnectionPool, "send", send_without_intent)
-
-
-@pytest.fixture
-def old_server(ignored_header, monkeypatch):
-    """Make the daemon look like one that has no sharing policy."""
-    parse = policies._parse
-    monkeypatch.setattr(
-        policies, "_parse", lambda body: parse(body | {"effective": body["effective"] | {"sharing": {}}})
-    )
 
 
 @pytest.fixture

@@ -483,11 +483,7 @@ def around_next_put(monkeypatch):
 
 
 @pytest.mark.parametrize("old", [b"", b"old "])
-@pytest.mark.parametrize("server", ["daemon", "old_server"])
-def test_an_append_keeps_a_concurrent_one(fs, top, around_next_put, old, server, request):
-    request.getfixturevalue(server)
-    fs = type(fs)(skip_instance_cache=True)  # a client remembers what its server supports
-
+def test_an_append_keeps_a_concurrent_one(fs, top, around_next_put, old):
     def overtake(send):
         fs.pipe_file(f"{top}/f", b"line ", mode="append")
         return send()

@@ -144,14 +144,6 @@ def test_pipe_with_conditions(files: Client, home: str) -> None:
 
 
 @pytest.mark.full_if(transport="tls")
-def test_pipe_to_an_older_server(files: Client, home: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Where there are no uploads that can be resumed it goes in one request."""
-    monkeypatch.setattr(piped_uploads, "UPLOADS", "/v1/none")
-    files.write(f"{home}/f", iter([CONTENT[:20_000_000], CONTENT[20_000_000:]]))
-    assert files.read(f"{home}/f") == CONTENT
-
-
-@pytest.mark.full_if(transport="tls")
 def test_interrupted_download_is_resumed(
     files: Client, shaky: Client, line: TcpSwitch, home: str, tmp_path: Path
 ) -> None:

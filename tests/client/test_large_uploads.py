@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from callfs.client import Client, PreconditionFailed, resumed_uploads
+from callfs.client import Client, PreconditionFailed
 from tests.client.test_interruptions import CONTENT, Interruptions
 from tests.support.tcpswitch import TcpSwitch
 
@@ -89,16 +89,6 @@ def test_replaces_only_when_asked(files: Client, home: str, film: Path) -> None:
         files.upload(film, f"{home}/f", overwrite=False)
     assert files.read(f"{home}/f") == b"old"
     assert not files.upload(film, f"{home}/f").created
-    assert files.stat(f"{home}/f").size == len(CONTENT)
-
-
-@pytest.mark.full_if(transport="tls")
-def test_server_without_such_uploads(files: Client, home: str, film: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """An older one gets the whole file in one request."""
-    monkeypatch.setattr(resumed_uploads, "UPLOADS", "/v1/nothing")
-    counts: list[int] = []
-    assert files.upload(film, f"{home}/f", progress=counts.append).created
-    assert sum(counts) == len(CONTENT)
     assert files.stat(f"{home}/f").size == len(CONTENT)
 
 

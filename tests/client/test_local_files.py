@@ -1,7 +1,6 @@
 """Private transfers, local files that change, and unexpected entries at a download's target."""
 
 import os
-from dataclasses import replace
 from datetime import datetime
 from pathlib import Path, PurePosixPath
 
@@ -10,7 +9,7 @@ import pytest
 from callfs.cli.files.copiers import Uploader
 from callfs.cli.files.local_tree import LocalTree
 from callfs.cli.files.remote_tree import RemoteTree
-from callfs.client import ApiError, Client, ContentChanged, PreconditionFailed, local_files, resumed_uploads
+from callfs.client import Client, ContentChanged, PreconditionFailed, local_files, resumed_uploads
 from callfs.client.connections import ConnectionPool, Request, Response
 from tests.support.daemon import Daemon
 from tests.support.short_io import short_io
@@ -35,39 +34,27 @@ def source(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, tmp_
     return tmp_path / "source"
 
 
-@pytest.fixture(params=["new", "old"])
-def any_server(request: pytest.FixtureRequest) -> None:
-    """A server that honors intents, or one that ignores them."""
-    if request.param == "old":
-        request.getfixturevalue("old_server")
-
-
 def interrupt(_: int) -> None:
     raise KeyboardInterrupt
 
 
-@pytest.mark.parametrize(("is_old", "expected"), [(False, ["PUT"]), (True, ["PUT", "PATCH"])])
-def test_mtime_of_a_small_upload(
-    files: Client, home: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_old: bool, expected: list[str]
-) -> None:
-    """The mtime needs a second request only if the server ignores the header that sets it."""
+def test_mtime_of_a_small_upload(files: Client, home: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The mtime needs no second request."""
     send, methods = ConnectionPool.send, []
 
     def record(pool: ConnectionPool, request: Request) -> Response:
         methods.append(request.method)
-        known = {name: value for name, value in request.headers.items() if name != "X-CallFS-Set-MTime"}
-        return send(pool, replace(request, headers=known) if is_old else request)
+        return send(pool, request)
 
     (tmp_path / "source").write_bytes(b"x")
     os.utime(tmp_path / "source", (1000, 1000))
     monkeypatch.setattr(ConnectionPool, "send", record)
     files.upload(tmp_path / "source", f"{home}/f")
-    assert methods == expected
+    assert methods == ["PUT"]
     assert files.stat(f"{home}/f").mtime.timestamp() == 1000
 
 
 @pytest.mark.parametrize("exists", [False, True])
-@pytest.mark.usefixtures("any_server")
 def test_private_upload_is_never_readable(
     files: Client, daemon: Daemon, home: str, source: Path, monkeypatch: pytest.MonkeyPatch, exists: bool
 ) -> None:
@@ -91,22 +78,6 @@ def test_private_upload_is_never_readable(
     assert [(each.name, each.mode, each.mtime.timestamp()) for each in files.list(home)] == [("f", 0o600, 1000)]
 
 
-@pytest.mark.parametrize("exists", [False, True])
-@pytest.mark.usefixtures("old_server")
-def test_private_file_deleted_during_the_upload(files: Client, home: str, source: Path, exists: bool) -> None:
-    """If the private file disappears before it is filled, the content is not stored in a new, public one."""
-    if exists:
-        files.write(f"{home}/f", b"old")
-
-    def delete(_: int) -> None:
-        for entry in files.list(home):
-            files.remove(entry.path)
-
-    with pytest.raises(ApiError):
-        files.upload(source, f"{home}/f", private=True, progress=delete)
-    assert list(files.list(home)) == []
-
-
 def test_an_intent_outlasts_the_replaced_file(files: Client, home: str, source: Path) -> None:
     """If the file disappears during the upload, the new one is private too."""
     path = files.write(f"{home}/f", b"old").path
@@ -115,7 +86,6 @@ def test_an_intent_outlasts_the_replaced_file(files: Client, home: str, source: 
     assert (files.stat(path).mode, files.read(path)) == (0o600, CONTENT)
 
 
-@pytest.mark.usefixtures("any_server")
 def test_interrupted_private_upload(files: Client, home: str, source: Path) -> None:
     """An interrupted upload leaves no file and can be repeated. A refused one does not change the mode."""
     with pytest.raises(KeyboardInterrupt):
@@ -128,7 +98,6 @@ def test_interrupted_private_upload(files: Client, home: str, source: Path) -> N
     assert not files.stat(f"{home}/f").is_private
 
 
-@pytest.mark.usefixtures("any_server")
 def test_private_upload_resumes(files: Client, home: str, source: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The next attempt continues the upload that an interrupted one created."""
     monkeypatch.setattr(resumed_uploads, "MIN_RESUMABLE_BYTES", 1)

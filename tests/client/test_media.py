@@ -5,19 +5,14 @@ from PIL import Image
 
 from callfs.client import (
     BadRequest,
-    CallFSError,
     Client,
     ContentDamaged,
     NotAFile,
-    PermissionDenied,
-    PreconditionFailed,
     UnsupportedMediaType,
 )
 from callfs.client.fsspec_adapter import CallFSFileSystem
 from tests.cli.servers import Reply, played
-from tests.support.daemon import Daemon
 from tests.support.images import decoded, encoded, plain
-from tests.support.releases import extract_release
 
 HEADERS = {
     "Cache-Control": "max-age=60",
@@ -72,38 +67,12 @@ def test_refused_thumbnails(files, home):
             files.thumbnail(path, **{name: "other"})
 
 
-@pytest.mark.parametrize(
-    ("body", "headers", "error"),
-    [(plain(), {"X-CallFS-Type": "file"}, BadRequest), (b"<html>", {"X-Request-ID": "0" * 16}, ContentDamaged)],
-    ids=["original", "other"],
-)
-def test_another_response_is_no_thumbnail(body, headers, error):
+def test_another_response_is_no_thumbnail():
     def respond(_):
-        raise Reply(200, body, **headers | {"Content-Type": "image/jpeg"})
+        raise Reply(200, b"<html>", **{"X-Request-ID": "0" * 16, "Content-Type": "image/jpeg"})
 
-    with played(respond) as server, Client(server.url, "key") as client, pytest.raises(error):
+    with played(respond) as server, Client(server.url, "key") as client, pytest.raises(ContentDamaged):
         client.thumbnail("/a.jpg")
-
-
-@pytest.mark.tools
-@pytest.mark.parametrize("version", [pytest.param("0.3.0", marks=pytest.mark.full), "0.5.0"])
-def test_an_older_server_gives_no_wrong_result(tmp_path, version):
-    node = Daemon(tmp_path, fresh=True, environment={"PYTHONPATH": str(extract_release(tmp_path, version))})
-    try:
-        with Client(node.start().origin, node.keys["alice"]) as files:
-            files.write("/a.jpg", plain())
-            files.write("/b.png", TRANSPARENT)
-            assert files.thumbnail("/a.jpg").width == 320
-            square, webp = {"fit": "square"}, {"format": "webp"}
-            for path, options in [("/a.jpg", square), ("/a.jpg", webp), ("/b.png", square | webp)]:
-                with pytest.raises(BadRequest, match="too old"):
-                    files.thumbnail(path, **options)
-            with pytest.raises(BadRequest, match="signing"):
-                files.create_key(signing=True)
-            assert files.keys() == []
-            assert files.create_key().signing is False
-    finally:
-        node.close()
 
 
 @pytest.mark.parametrize("content", [b"abc", b"resumable"])
@@ -138,32 +107,3 @@ def test_invalid_headers_write_nothing(files, home, resumable, headers):
     with pytest.raises((ValueError, TypeError), match="header"):
         files.write(f"{home}/f", iter([b"resumable"]), headers=headers)
     assert not files.exists(f"{home}/f")
-
-
-@pytest.fixture
-def ignored_headers(monkeypatch):
-    """Make the daemon look like one that stores no headers for a resumable upload."""
-    monkeypatch.setattr("callfs.client.writes._header_metadata", lambda _: {})
-
-
-def test_headers_that_cannot_be_set_are_reported(files, home, resumable, ignored_headers):
-    key = files.create_key(level="append")
-    with Client(files.url, key.key) as limited, pytest.raises(PermissionDenied, match="was written, but"):
-        limited.write(f"{home}/f", iter([b"resumable"]), headers=HEADERS)
-    files.revoke_key(key.id)
-
-
-def test_a_write_that_took_effect_reports_no_failed_precondition(
-    files, home, resumable, ignored_headers, monkeypatch
-):
-    old, change = files.write(f"{home}/f", b"old"), files.change
-
-    def change_after_another_write(path, **options):
-        files.write(path, files.read(path) + b" and more")
-        change(path, **options)
-
-    monkeypatch.setattr(files, "change", change_after_another_write)
-    with pytest.raises(CallFSError, match="was written, but") as raised:
-        files.write(f"{home}/f", iter([b"resumable"]), if_match=old.etag, headers=HEADERS)
-    assert not isinstance(raised.value, PreconditionFailed)
-    assert (files.read(f"{home}/f"), files.stat(f"{home}/f").headers) == (b"resumable and more", {})

@@ -130,7 +130,7 @@ def add(
     the local node is stopped or lacks auth.stored_users, unless auth.restrict_new_users is set, or --restricted,
     --group, --password, --display-name or a quota is given.
     """
-    names = name  # the released name of the argument
+    names = name  # the manual calls the argument NAME
 
     def report(new: NewUser) -> None:
         record_item("users", **asdict(new))
@@ -396,8 +396,6 @@ def _local_accounts(target: Target, local: LoadedConfig) -> tuple[Sequence[Accou
         try:
             with target.probe() as client:
                 known = {each.user: each for each in client.accounts()}
-        except NotFound:
-            pass  # the daemon is an older version
         except CallFSError as error:
             message = f"stored users cannot be listed: {format_error(error)}"
             if _stores_users(local):

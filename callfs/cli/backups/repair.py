@@ -142,12 +142,7 @@ class _Repair:
     def _pages(self, route: str) -> Iterator[Page]:
         after: str | None = ""
         while after is not None:
-            try:
-                page = msgspec.convert(self._daemon.post(f"{_ROUTES}/{route}", {"after": after}), Page)
-            except DaemonFailure as failure:
-                if failure.code == "NOT_FOUND":
-                    raise DaemonFailure("the daemon is too old for this command; upgrade and restart it") from None
-                raise
+            page = msgspec.convert(self._daemon.post(f"{_ROUTES}/{route}", {"after": after}), Page)
             yield page
             after = page.after
 

@@ -26,7 +26,7 @@ def backup_directory() -> str:
 def require_current_unit() -> None:
     """Raise :class:`SetupFailed` if backups are scheduled with a unit that cannot cover a cluster."""
     if backup_directory() and "BACKUP_SCOPE" not in systemd.read_unit(systemd.BACKUP).environment:
-        raise SetupFailed(f"{systemd.BACKUP} is from an older version; {systemd.REPLACE_UNITS}")
+        raise SetupFailed(f"{systemd.BACKUP} lacks the variable BACKUP_SCOPE; {systemd.REPLACE_UNITS}")
 
 
 def cover_cluster() -> None:

@@ -33,9 +33,7 @@ def visit_nodes(
             own = client if len(nodes) == 1 else None
             responses[name] = visit(partial(_post, config, node, own))
         except DaemonFailure as failure:
-            is_old = failure.code == "NOT_FOUND"
-            text = "it runs an older version; upgrade it" if is_old else str(failure).rstrip(".")
-            errors[name] = DaemonFailure(text, failure.code)
+            errors[name] = DaemonFailure(str(failure).rstrip("."), failure.code)
     return responses, errors
 
 

@@ -11,7 +11,7 @@ import click
 from callfs.cli.files.common import json_option, print_json, printable
 from callfs.cli.files.failures import STATUS_HELP, Failures, UsageFailure, attempt_all, report_failures
 from callfs.cli.files.remote_paths import Servers
-from callfs.client import CallFSError, Client, Entry, NotAFile, NotFound, PermissionDenied
+from callfs.client import CallFSError, Client, Entry, NotAFile, PermissionDenied
 from callfs.client.parallel import IN_FLIGHT
 from callfs.runtime.portable import quote
 
@@ -55,7 +55,7 @@ def _privacy_warnings(client: Client, entry: Entry) -> Iterator[str]:
     except PermissionDenied:
         yield f"{entry.path} is now private to {entry.owner}, so you can neither read it nor share it again"
         return
-    except CallFSError:  # the change has succeeded, even on an older server
+    except CallFSError:  # the change has succeeded
         return
     subjects = {each.subject for each in grants if not (each.blocked_by or each.is_suspended)}
     if entry.is_directory and "anyone" in subjects:
@@ -110,13 +110,9 @@ def chown(user: str, paths: tuple[str, ...], recursive: bool) -> None:
 
 
 def _warn_if_unknown(client: Client, user: str, failures: Failures) -> None:
-    try:
-        if not client.whoami().is_admin:
-            raise PermissionError("only administrators can change owners; 'callfs whoami' shows your user")
-        known = [each.id for each in client.users()]
-    except NotFound:
-        failures.note(f"warning: {client.url} is too old to confirm that the user {user} exists")
-        return
+    if not client.whoami().is_admin:
+        raise PermissionError("only administrators can change owners; 'callfs whoami' shows your user")
+    known = [each.id for each in client.users()]
     if user not in known:
         similar = difflib.get_close_matches(user, known, 1)
         advice = f"did you mean {similar[0]}?" if similar else f"create it with 'callfs user add {user}'"

@@ -131,18 +131,11 @@ def _granted_below(client: Client, path: str, subject: str) -> list[str]:
     return []
 
 
-def _trash_access(client: Client, path: str, user: str | None = None) -> Sequence[WayIn]:
-    try:
-        return client.trash_access(path, user=user)
-    except NotFound:  # the server is too old
-        return ()
-
-
 def _revoke_in_trash(client: Client, remote: RemotePath, subject: str, failures: Failures) -> bool:
     """Revoke a grant of the deleted directories at a path, and warn about others. Return whether there was one."""
     path = normpath(remote.path)
     try:
-        ways = [way for way in _trash_access(client, path) if way.subject == subject and way.kind != "link"]
+        ways = [way for way in client.trash_access(path) if way.subject == subject and way.kind != "link"]
     except (Unavailable, ConnectionFailed) as error:  # the live directory must still lose its grant
         failures.add(error)
         return False
@@ -236,9 +229,9 @@ def access(path: str | None, user: str | None, as_json: bool) -> None:
         if path is None:
             _print_shared(client.shared(user=user), as_json)
             if user is not None or not as_json:  # a program that lists its own directories goes on to use them
-                _print_trash(_trash_access(client, "/", user or client.me().user), as_json)
+                _print_trash(client.trash_access("/", user or client.me().user), as_json)
             return
-        in_trash = _trash_access(client, remote.path)
+        in_trash = client.trash_access(remote.path)
         try:
             found = client.access(remote.path, user=user)
         except FileNotFound:

@@ -218,7 +218,7 @@ def _note_readers(client: Client, remote: RemotePath, entry: Entry, failures: Fa
     """Say who else can read an entry that was restored to a destination, and who is kept from a restored one."""
     try:
         found = client.access(entry.path, links=False)
-    except CallFSError as error:  # the restore has succeeded, even on an older server or if the user cannot read it
+    except CallFSError as error:  # the restore has succeeded, even if the user cannot read it
         if isinstance(error, PermissionDenied) and entry.is_directory:
             failures.note(
                 f"{entry.path} is private to {entry.owner}; if it has files of yours, ask them, or delete it again "

@@ -9,11 +9,11 @@ from pathlib import Path
 import click
 
 from callfs.cli.files.common import json_option, print_json, printable
-from callfs.cli.files.failures import STATUS_HELP, UsageFailure, hint, report_failures
+from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
 from callfs.cli.files.prompts import read_secret
 from callfs.cli.files.remote_paths import RemotePath, Servers, is_on_drive
 from callfs.cli.options import selected_server, server_option
-from callfs.client import AuthenticationFailed, CallFSError, InvalidLogin, NotFound, PermissionDenied, servers
+from callfs.client import AuthenticationFailed, CallFSError, InvalidLogin, PermissionDenied, servers
 
 _DESCRIBE_SECONDS = 5.0
 
@@ -147,8 +147,7 @@ def whoami(name: str, as_json: bool) -> None:
     """Show the user that your API key belongs to, on the default server or on the server NAME."""
     with report_failures("whoami"):
         client = Servers().client(RemotePath(selected_server(name.removesuffix(":")), "/"))
-        with hint(NotFound, "this command needs a newer version of the server"):
-            user = client.whoami()
+        user = client.whoami()
         if as_json:
             print_json(user=user.id, is_admin=user.is_admin, url=client.url)
         else:

@@ -15,7 +15,6 @@ from callfs.client import (
     Entry,
     FileNotFound,
     NotADirectory,
-    NotFound,
     PermissionDenied,
     PreconditionFailed,
     Retention,
@@ -86,7 +85,7 @@ class RemoteTree(Tree):
     def admitted_readers(self, path: str, with_owner: bool) -> Sequence[str]:
         try:
             found = self.client.access(self.locate(path), links=False)
-        except NotFound:  # an older server, which has no grants
+        except FileNotFound:
             return ()
         granted = {
             each.subject for each in found.grants if each.directory == found.path and each.covers_new_files
@@ -96,7 +95,7 @@ class RemoteTree(Tree):
     def has_grants(self, path: str) -> bool:
         try:
             found = self.client.access(self.locate(path), links=False)
-        except NotFound:  # an older server
+        except FileNotFound:
             return False
         return any(each.directory == found.path and each.covers_new_files for each in found.grants)
 
@@ -104,7 +103,7 @@ class RemoteTree(Tree):
         directory = parent(self._absolute(path)) or "/"
         if directory not in self._readers:
             subjects: set[str] = set()
-            with suppress(NotFound, PermissionDenied):  # an older server, or a key for this entry alone
+            with suppress(FileNotFound, PermissionDenied):  # a new directory, or a key for this entry alone
                 found = self.client.access(directory, links=False)
                 subjects = {each.subject for each in found.grants if each.covers_new_files and not each.blocked_by}
                 subjects.discard(f"user:{found.user}")
@@ -199,7 +198,7 @@ class RemoteTree(Tree):
             if not entry.path.startswith(prefix) or {"", ".", ".."} & set(entry.path[len(prefix) :].split("/")):
                 raise ValueError(f"the server listed {entry.path}, which is outside {prefix}")
             item = self._item(entry.path[len(self._prefix) :], entry)
-            if self._details and not entry.is_directory and entry.sha256 is None:  # an older server, or no access
+            if self._details and not entry.is_directory and entry.sha256 is None:  # the listing has no access to it
                 item = self._look_up(item.path) or item
             items.append(item)
         return items

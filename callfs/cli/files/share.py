@@ -124,7 +124,7 @@ def share(
 
 
 def _has_links(client: Client, path: str) -> bool:
-    with suppress(CallFSError):  # the path may be deleted, or the server too old
+    with suppress(CallFSError):  # the path may be deleted
         if client.access(path).links:
             return True
     with suppress(CallFSError):

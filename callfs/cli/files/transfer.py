@@ -41,7 +41,7 @@ from callfs.cli.files.transfer_pool import TransferPool
 from callfs.cli.files.trees import Item, Tree
 from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.json_report import is_recording, json_report, record_item
-from callfs.client.older_servers import find
+from callfs.client.files import find
 from callfs.client.readers import PRIVATE
 from callfs.runtime.disk_check import require_disk
 from callfs.runtime.file_status import is_directory, lexists

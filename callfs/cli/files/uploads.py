@@ -11,7 +11,7 @@ from callfs.cli.files.remote_paths import RemotePath, Servers
 from callfs.cli.options import selected_server, server_option
 from callfs.cli.output import size_text, table
 from callfs.cli.verbs import VerbGroup
-from callfs.client import Client, MethodNotAllowed, NotFound
+from callfs.client import Client, NotFound
 
 
 class _UploadGroup(VerbGroup):
@@ -46,8 +46,7 @@ def _client(name: str) -> Client:
 def list_uploads(all_users: bool, name: str, as_json: bool) -> None:
     """List your unfinished uploads, also those through S3. A node omits the resumable uploads of other nodes."""
     with report_failures("upload list"):
-        with hint(MethodNotAllowed, "this command needs a newer version of the server"):
-            uploads = _client(name).uploads(all_users=all_users)
+        uploads = _client(name).uploads(all_users=all_users)
         if as_json:
             for each in uploads:
                 print_json(

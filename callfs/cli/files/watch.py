@@ -5,10 +5,10 @@ import sys
 import click
 
 from callfs.cli.files.common import json_option, print_json, printable, utc_time
-from callfs.cli.files.failures import STATUS_HELP, hint, report_failures
+from callfs.cli.files.failures import STATUS_HELP, report_failures
 from callfs.cli.files.remote_paths import Servers, parse
 from callfs.cli.interrupt import cleanup_on_signal, exit_on_signals
-from callfs.client import Change, NotFound
+from callfs.client import Change
 from callfs.runtime.portable import WINDOWS
 
 _INTERRUPTED_STATUS = 130
@@ -28,9 +28,8 @@ def watch(path: str, cursor: str | None, as_json: bool) -> None:
     """
     with report_failures("watch") as failures:
         remote = parse(path)
-        with hint(NotFound, "this command needs a newer version of the server"):
-            client = Servers().client(remote)
-            changes = client.watch(remote.path, cursor, on_outage=lambda error: failures.note(f"{error}; retrying"))
+        client = Servers().client(remote)
+        changes = client.watch(remote.path, cursor, on_outage=lambda error: failures.note(f"{error}; retrying"))
         printed = changes.cursor
         is_printing = False
 

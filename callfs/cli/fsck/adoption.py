@@ -80,7 +80,6 @@ def _is_alive(instance: Instance, config: Config, now: int) -> bool:
         # The public name may lead to another host, and the new directory lacks the certificate for a local request.
         return True
     try:
-        # An older node rejects the token, which is a sufficient response.
         connect(
             config, instance.api_endpoint, _PROBE_TIMEOUT_SECONDS, own_certificate=True, token_for=instance.id
         ).get("/v1/internal/nodes")

@@ -67,7 +67,6 @@ class BucketSource(Source):
     :param backend: the node's settings, whose endpoint and credentials are used unless the environment has others.
     """
 
-    has_attributes = True
     has_implicit_directories = True
 
     def __init__(self, url: str, backend: BackendConfig, ca_file: str | None) -> None:

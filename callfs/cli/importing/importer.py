@@ -194,8 +194,6 @@ def _resolve_destination(
             path = paths.join(path, paths.valid_name(source.locate("").rpartition("/")[2]))
     except InvalidPath as error:
         raise UsageFailure(f"cannot import to {destination}: {error.message}") from None
-    if source.has_attributes and entry.headers is None:
-        raise CallFSError("the daemon is too old for this command; restart it after the upgrade")
     if entry.etag is not None and (root.is_directory or deepest != path):
         raise UsageFailure(f"cannot import to {destination}: {deepest} is a file, not a directory")
     return path, [entry for _, entry in found if entry.etag is None]

@@ -15,7 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from callfs.cli.connect import administrator_connections
-from callfs.client import AuthenticationFailed, CallFSError, Conflict, ConnectionFailed, NotFound
+from callfs.client import AuthenticationFailed, CallFSError, Conflict, ConnectionFailed
 from callfs.client.bodies import EMPTY, Body
 from callfs.client.connections import Request
 from callfs.client.errors import parse_error_response
@@ -121,8 +121,6 @@ class Node:
             rejection = parse_error_response(response.status, response.reason, response.headers, data)
             if isinstance(rejection, AuthenticationFailed):
                 raise CallFSError(f"the daemon at {url} does not use this configuration; select its file with -c")
-            if isinstance(rejection, NotFound) and route == "inspect":
-                raise CallFSError(f"the daemon at {url} is too old for this command; restart it after the upgrade")
             raise rejection
         try:
             return decoder.decode(data)

@@ -88,7 +88,6 @@ class ServerSource(Source):
     """A tree on a server, as far as an API key can read it."""
 
     has_foreign_owners = True
-    has_attributes = True
 
     def __init__(self, url: str, path: str, key: str, tls: ssl.SSLContext | None) -> None:
         if not (key.isascii() and key.isprintable()):

@@ -94,7 +94,6 @@ class Source(ABC):
     :ivar may_be_destination: whether the source could be a mount of the node's own tree.
     :ivar has_foreign_owners: whether the owners are another server's users, whose names may be impossible here.
     :ivar may_be_download: whether an entry may be private only because it was downloaded from a private directory.
-    :ivar has_attributes: whether entries can have :class:`Attributes`.
     :ivar has_implicit_directories: whether a directory is only a prefix of keys, unless it has a :meth:`marker`.
     """
 
@@ -103,7 +102,6 @@ class Source(ABC):
     may_be_destination = False
     has_foreign_owners = False
     may_be_download = False
-    has_attributes = False
     has_implicit_directories = False
 
     @abstractmethod

@@ -5,7 +5,7 @@ from typing import Any
 
 from callfs.cli.output import count_text, optional_size, table
 from callfs.cli.status_report import subject_of
-from callfs.client.daemon import DaemonClient, DaemonFailure
+from callfs.client.daemon import DaemonClient
 from callfs.config.schema import Config
 from callfs.jobs.health.redundancy import (
     DATABASES,
@@ -24,12 +24,7 @@ OTHER_CONDITIONS = {"moving": "waiting to be moved", "single_copy": "stored with
 
 def fetch_status(client: DaemonClient, count_single_copies: bool = False) -> Any:
     """Return the daemon's assessment of the cluster."""
-    try:
-        return client.post(f"{ROUTES}/status", {"count_single_copies": count_single_copies})
-    except DaemonFailure as failure:
-        if failure.code == "NOT_FOUND":
-            raise DaemonFailure(f"the daemon at {client.url} is too old to assess redundancy; upgrade it") from None
-        raise
+    return client.post(f"{ROUTES}/status", {"count_single_copies": count_single_copies})
 
 
 def with_alarms(client: DaemonClient, status: Any) -> Any:

@@ -53,7 +53,6 @@ from callfs.runtime.disk_space import free_bytes
 from callfs.runtime.durable_files import replace_durably
 from callfs.runtime.quantities import size_text
 from callfs.storage.finding_codes import Kind
-from callfs.storage.finding_identity import acme_failure, identify
 
 SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _UNFINISHED = Path("/run/callfs-setup.unfinished")
@@ -360,7 +359,7 @@ class Plan:
             nonlocal has_asked_for_retry
             with local_client(self.config) as client:
                 findings = client.status()["findings"]
-            finding: dict[str, Any] = next((each for each in findings if identify(each)[1].kind is Kind.ACME), {})
+            finding: dict[str, Any] = next((each for each in findings if each["subject_kind"] == Kind.ACME), {})
             if not (details := finding.get("details")):
                 return False
             if (
@@ -368,8 +367,7 @@ class Plan:
                 and datetime.fromisoformat(details["failed_at"]).timestamp() >= self._started_at
             ):
                 # Omit the next attempt and the advice to reload, which do not apply after the rollback.
-                cause, step = acme_failure(finding)
-                raise CommandFailed(f"{cause}. Next step: {step}")
+                raise CommandFailed(f"{details['error']}. Next step: {details['remedy']}")
             if details["state"] != "valid" and details["next_attempt_at"] and not has_asked_for_retry:
                 has_asked_for_retry = True  # the node is backing off after an earlier failure
                 systemctl("reload", SERVICE)
@@ -471,7 +469,7 @@ class Plan:
             variables["BACKUP_SCOPE"] = "--cluster"
             optional.add("BACKUP_SCOPE")
         if optional.intersection(variables).difference(present):
-            raise CommandFailed(f"{BACKUP} is from an older version; {systemd.REPLACE_UNITS}")
+            raise CommandFailed(f"{BACKUP} lacks the variables that this command sets; {systemd.REPLACE_UNITS}")
         repository = answers.repository.directory if answers.repository else None
         content = systemd.drop_in_text(variables, directories, repository).encode()
         # An earlier run may have been interrupted before systemd had read the file.

@@ -4,7 +4,7 @@ import os
 from contextlib import suppress
 from dataclasses import replace
 
-from callfs.cli.files.failures import Failures, UsageFailure, hint
+from callfs.cli.files.failures import Failures, UsageFailure
 from callfs.cli.files.remote_paths import RemotePath, canonical
 from callfs.cli.files.selection import Selection
 from callfs.cli.files.transfer_pool import TransferPool
@@ -12,7 +12,7 @@ from callfs.cli.syncing.feed import Feed, SourceReplaced
 from callfs.cli.syncing.follower import Follower
 from callfs.cli.syncing.state import Session, store_of
 from callfs.cli.syncing.task import Task
-from callfs.client import AuthenticationFailed, ChangePage, NotFound, PermissionDenied, SyncState
+from callfs.client import AuthenticationFailed, ChangePage, FileNotFound, PermissionDenied, SyncState
 
 _MAX_NAME = 1000
 
@@ -34,14 +34,14 @@ class SourceCheck:
             self._saved = self._store.load()
         except AuthenticationFailed:
             raise
-        except NotFound, PermissionError:  # an older server, or a key that only appends
+        except PermissionError:  # a key that only appends
             pass
         if self._saved is not None and (task.options.delete or self._saved.source == self._feed.name[:_MAX_NAME]):
             _check_source(self._feed, self._saved)
             self._start = self._saved
         if isinstance(task.target, RemotePath):
             present = None
-            with suppress(NotFound, PermissionDenied):  # the run itself reports a source that cannot be read
+            with suppress(FileNotFound, PermissionDenied):  # the run itself reports a source that cannot be read
                 present = self._feed.present()
             _check_overlap(task, task.target, present)
             self._start = None if present is None else _new_state(self._feed, present)
@@ -53,20 +53,18 @@ class SourceCheck:
             return
         self._feed.read(self._start, limit=1)
         if isinstance(self._task.target, RemotePath) and not (self._saved and self._saved.is_watching):
-            with suppress(NotFound, PermissionDenied):
+            with suppress(FileNotFound, PermissionDenied):
                 self._store.save(self._start, take_over=True)
 
 
 def start_watching(task: Task, failures: Failures) -> Follower:
     """Take the target over. A sync with a saved state starts even if its source is down."""
     feed, store = _feed_of(task), store_of(task)
-    with hint(NotFound, "--watch needs a newer version of the target server"):
-        saved = store.load()
+    saved = store.load()
     if saved is not None and saved.is_watching and saved.source == feed.name[:_MAX_NAME]:
         state = replace(saved, session=os.urandom(8).hex(), lag_seconds=None)
     else:
-        with hint(NotFound, "--watch needs a newer version of the source server"):
-            present = feed.present()
+        present = feed.present()
         if saved is not None:
             _check_source(feed, saved)
         state = replace(_new_state(feed, present), is_watching=True)
@@ -107,7 +105,7 @@ def _check_overlap(task: Task, target: RemotePath, present: ChangePage | None) -
     client = task.servers.client(target)
     is_same = client.url == task.servers.client(task.source).url
     if not is_same and present is not None and present.store_id is not None:
-        with suppress(NotFound, PermissionDenied):
+        with suppress(FileNotFound, PermissionDenied):
             is_same = client.changes(target.path, rescan=True).store_id == present.store_id
     if is_same:
         raise UsageFailure("SOURCE and TARGET overlap in the same store; check the servers with 'callfs login'")

@@ -176,7 +176,7 @@ def _lacks_root(server: Server, request: Request) -> bool:
 
 def _check_server(server: Server) -> None:
     server.check_root()
-    server.changes(None)  # an old server is refused before the state is created
+    server.changes(None)  # a server that cannot tell its epoch is refused before the state is created
 
 
 def _preview(request: Request, directory: SyncDirectory, context: Context, output: Output) -> None:

@@ -2,7 +2,7 @@
 The locks of a local directory. All are ``flock`` locks, so they end with their process.
 
 =================  =========================================================================================
-``.callfs-sync``   Held by a sync from its start to its end. 0.6.0 knows only this one.
+``.callfs-sync``   Held by a sync from its start to its end.
 ``turn.lock``      Held by the process that may change the state and the files
 ``answer.lock``    Held by a ``--resolve`` that wants the turn. A sync with ``--notify`` then hands it over.
 =================  =========================================================================================

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from functools import partial
 
-from callfs.cli.files.failures import UsageFailure, is_fatal
+from callfs.cli.files.failures import is_fatal
 from callfs.cli.files.trees import is_relative, parent
 from callfs.cli.two_way import halts
 from callfs.cli.two_way.planning.values import DIRECTORY, UNMEASURED, Operation, RemoteEntry
@@ -105,15 +105,10 @@ class Server:
     def changes(self, cursor: str | None, wait_seconds: float = 0) -> ChangePage:
         """Return the next page of the feed."""
         page = self.client.changes(self.locate(""), cursor, wait_seconds=wait_seconds, rescan=True)
-        if page.epoch is None and cursor is not None:
+        if page.epoch is None:
             raise ServiceUnavailable(
                 f"{self.client.url} cannot tell at the moment whether it was restored; see 'callfs status' there",
                 code=ServiceUnavailable.code,
-            )
-        if page.epoch is None:
-            raise UsageFailure(
-                f"{self.client.url} cannot tell whether it was restored; two-way sync needs version 0.6.0 or later "
-                "on all of its nodes"
             )
         return page
 

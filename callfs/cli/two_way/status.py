@@ -87,7 +87,7 @@ def show_status(root: str, *, as_json: bool) -> bool:
         is_locked(root, TURN) or status.is_paused
     )
     if is_running and not is_current:
-        message = "the sync does not report its status; it is suspended, has a full disk, or is an older version"
+        message = "the sync does not report its status; it is suspended, or has a full disk"
         status.errors.insert(0, {"path": "", "message": message, "since": status.updated_at or None})
         status.error_count += 1
     is_syncing = is_running and is_current and bool(status.is_busy or status.is_paused or status.transfers)

@@ -1,16 +1,11 @@
 """Every result equals that of 0.4.0, except for the differences that this module declares."""
 
-import re
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 from tests.acceptance.readers.front_ends import FRONT_ENDS
 from tests.acceptance.readers.matrix import UNCHANGED, parse, running_team
-from tests.support.forking import child_environment
-from tests.support.manual import ROOT
 
 RELEASED = parse(Path(__file__).with_name("released.txt").read_text())
 CLIENTS = ("python", "cli", "fsspec")
@@ -125,27 +120,3 @@ def test_an_intent_has_one_result_in_every_front_end(team, front_end, intent, po
 
     team.set_sharing(policy)
     check(team.table(front_end, ["copy"], headers={"X-CallFS-Readers": intent}), expect)
-
-
-def table_between(client_code, server_code, policy):
-    command = [sys.executable, "-m", "tests.acceptance.readers.matrix", str(server_code), policy, *CLIENTS]
-    environment = child_environment({"PYTHONPATH": str(ROOT)})
-    return subprocess.check_output(command, cwd=client_code, env=environment, text=True)
-
-
-@pytest.mark.full
-@pytest.mark.parametrize("policy", DIFFERENCES)
-def test_released_clients_differ_only_in_moves(format_4_code, policy):
-    table = table_between(format_4_code, ROOT, policy)
-    check(table, lambda case: expected(case, DIFFERENCES[policy] if case.operation == "move" else ()))
-
-
-@pytest.mark.full
-def test_a_released_server_gives_the_released_results(format_4_code):
-    def expect(case):
-        result = expected(case, [fsspec_reports_private_results])
-        return result.replace("a/600/600/600", "a/644/600/644")  # fsspec closes only the top, as the CLI does
-
-    # When fsspec fails at the unreadable file, the copy of the readable one after it may already have started.
-    table = table_between(ROOT, format_4_code, "modes")
-    check(re.sub(r"(tree +fsspec +mixed +!755a/644)/644", r"\1", table), expect)

@@ -72,22 +72,18 @@ def test_revoke_names_the_access_that_remains(run, home):
     assert run("revoke", home, "bob").stderr == ""
 
 
-@pytest.mark.parametrize("is_old_server", [False, True])
-def test_revoke_needs_the_reasons_only_of_an_older_server(run, home, monkeypatch, is_old_server):
+def test_revoke_does_not_depend_on_the_words_of_a_reason(run, home, monkeypatch):
     send = Client._json
 
     def edited(client, request):
         response = send(client, request)
-        if "reasons" in response and is_old_server:
-            del response["has_access_as_other"]
-        elif "reasons" in response:
+        if "reasons" in response:
             response["reasons"] = ["other words"]
         return response
 
     run("grant", home, "bob", "write")
     monkeypatch.setattr(Client, "_json", edited)
-    reason = "other users have append" if is_old_server else "other words"
-    assert f"{reason}, and bob is not restricted" in run("revoke", home, "bob").stderr
+    assert "other words, and bob is not restricted" in run("revoke", home, "bob").stderr
 
 
 def test_mkdir_shares_in_one_step(run, files, home):

@@ -6,9 +6,9 @@ from callfs.client import CallFSError, Client, QuotaExceeded, resumed_uploads
 from tests.cli.files.conftest import create
 from tests.cli.files.test_privacy import remote_private, usual_umask
 from tests.cli.files.test_team import other_server, team
-from tests.client.conftest import ignored_header, old_server, sent
+from tests.client.conftest import ignored_header, sent
 
-__all__ = ["ignored_header", "old_server", "other_server", "sent", "team", "usual_umask"]
+__all__ = ["ignored_header", "other_server", "sent", "team", "usual_umask"]
 
 
 def test_a_private_write_is_one_request(files, home, sent):
@@ -37,48 +37,28 @@ def test_an_ignored_intent_is_no_success(files, home, ignored_header):
         files.write(f"{home}/f", b"secret", private=True)
 
 
-def test_a_key_that_cannot_read_the_policy_does_not_rely_on_the_header(daemon, team, ignored_header):
-    plan = f"{team.share}/docs/plan"
-    with Client(daemon.origin, team.ann.create_key(path=plan).key) as limited:
-        assert limited.write(plan, b"secret", private=True).readers == "closed"
-    assert remote_private(team.admin, team.share) == {"docs/plan"}
+@pytest.mark.parametrize("is_resumable", [False, True])
+@pytest.mark.parametrize(("name", "readers"), [("plan", "closed"), ("new", "private")])
+def test_a_private_upload_with_a_key_for_one_file(
+    daemon, team, folder, sent, monkeypatch, is_resumable, name, readers
+):
+    if is_resumable:
+        monkeypatch.setattr(resumed_uploads, "MIN_RESUMABLE_BYTES", 1)
+        monkeypatch.setenv("XDG_CACHE_HOME", str(folder))
+    path, source = f"{team.share}/docs/{name}", create(folder, "f") / "f"
+    with Client(daemon.origin, team.ann.create_key(path=path).key) as limited:
+        sent.clear()
+        assert limited.upload(source, path, private=True).readers == readers
+    assert next(each for each in sent if each.method != "HEAD").headers["X-CallFS-Readers"] == "private"
+    assert team.ann.read(path) == source.read_bytes()
+    assert remote_private(team.admin, team.share) == {f"docs/{name}"}
 
 
-def test_an_old_server_gets_the_released_sequences(run, team, folder, old_server):
-    team.ann.write(f"{team.home}/box/f", b"secret")
-    team.ann.copy(f"{team.share}/docs/plan", f"{team.share}/hidden", readers="private")
-    run("cp", "-r", f"{team.home}/box", team.share, user="ann")
-    run("cp", "-f", f"{team.home}/box/f", f"{team.share}/docs/plan", user="ann")
-    create(folder, "key").joinpath("key").chmod(0o600)
-    assert "is private" in run("put", "key", team.share, user="ann").stderr
-    assert remote_private(team.admin, team.share) == {"hidden", "box", "docs/plan", "key"}
-
-
-def test_an_old_server_reports_what_a_refused_write_has_closed(team, old_server):
+def test_a_refused_private_write_leaves_the_file_shared(team):
     team.admin.set_policy(team.share, quota={"bytes": 10})
-    with pytest.raises(QuotaExceeded, match="was made private for the write"):
+    with pytest.raises(QuotaExceeded):
         team.ann.write(f"{team.share}/docs/plan", bytes(100), private=True)
-
-
-def test_a_copy_is_private_even_if_the_server_ignores_ancestors(run, files, home, old_server, monkeypatch):
-    monkeypatch.setattr(
-        "callfs.client.copies.path_target",
-        lambda path, query: f"/v1/files{path}?share=true&copy_from={query['copy_from']}",
-    )
-    files.write(f"{home}/diary/page", b"secret")
-    files.change(f"{home}/diary", mode=0o700)
-    run("cp", f"{home}/diary/page", f"{home}/copy")
-    assert files.stat(f"{home}/copy").is_private
-
-
-def test_share_works_with_a_server_that_ignores_it(run, team, old_server, monkeypatch):
-    monkeypatch.setattr(
-        "callfs.client.copies.path_target", lambda path, query: f"/v1/files{path}?copy_from={query['copy_from']}"
-    )
-    team.ann.write(f"{team.home}/box/draft", b"draft")
-    team.ann.write(f"{team.home}/box/own", b"own", private=True)
-    run("cp", "-r", "--share", f"{team.home}/box", team.share, user="ann")
-    assert remote_private(team.admin, team.share) == {"box/own"}
+    assert remote_private(team.admin, team.share) == set()
 
 
 @pytest.mark.parametrize("policy", ["modes", "explicit"])

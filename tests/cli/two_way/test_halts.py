@@ -13,7 +13,6 @@ from tests.cli.files.conftest import exfat
 from tests.cli.files.test_second_site import SHORT_FEED
 from tests.cli.two_way.laptops import numbered
 from tests.support.daemon import callfs
-from tests.support.releases import extract_release
 from tests.support.waiting import eventually
 
 __all__ = ["exfat"]
@@ -247,16 +246,6 @@ def test_a_restored_server(start_daemon, connect, new_laptop, tmp_path, save, is
     laptop.follow(message, choice)
     assert laptop.agree().keys() == {"old", *later, *["newer"] * (choice == "merge")}
     assert laptop.trash() == ["newer"] * (choice == "server")
-
-
-@pytest.mark.tools
-def test_an_old_server_is_refused(start_daemon, connect, new_laptop, tmp_path):
-    node = start_daemon(fresh=True, environment={"PYTHONPATH": str(extract_release(tmp_path, "0.5.0"))})
-    laptop = new_laptop(remote := connect(node.keys["alice"], "/files", node))
-    remote.create("file")
-    for options in ((), ("--dry-run",), ("--watch",)):
-        assert "needs version 0.6.0" in laptop.refusal(*options, status=2)
-    assert os.listdir(laptop.root) == []
 
 
 def test_exfat_is_refused_without_a_trace(laptop, remote, exfat):

@@ -114,7 +114,7 @@ function accessOf({ level, path }) {
   return level === "manage" ? "Same as the account" : `${LEVELS[level]} where the account can`;
 }
 
-/** The server records a key's use once per hour. Releases up to 0.5.0 did not record it. */
+/** The server records a key's use once per hour. */
 function lastUseOf({ last_used_at: at, never_used: isUnused }) {
   if (at) return dateText(at, true);
   return isUnused ? "Never" : "Unknown";

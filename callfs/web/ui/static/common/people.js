@@ -11,7 +11,7 @@ const RIGHT_TO_LEFT = /[\u0590-\u08ff\ufb1d-\ufdff\ufe70-\ufefc\u{10800}-\u{10ff
 export const displayNames = new Store(new Map());
 
 /**
- * Load the names. A failure, as on a node that is not upgraded yet, leaves the user names in view.
+ * Load the names. A failure leaves the user names in view.
  * @param {AbortSignal} [signal]
  */
 export async function loadDisplayNames(signal) {

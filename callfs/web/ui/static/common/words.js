@@ -91,6 +91,3 @@ export function searchQuery(text) {
   if (isPattern(text)) return { name: text.trim(), ignore_accents: true };
   return termsIn(text).length ? { query: text } : {};
 }
-
-/** Return the closest parameters that a node of version 0.4.0 knows. It ignores folders and the order of a phrase. */
-export const olderSearchQuery = (text) => ({ words: termsIn(text).join(" ") });

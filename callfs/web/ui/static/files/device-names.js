@@ -10,7 +10,7 @@ const KINDS = { session: "a browser", config: "a key in the configuration", link
 /**
  * Return a user with the device that they used, such as "alice, from laptop". The user comes first, because a label can be any text.
  * @param {string} user
- * @param {Device} [device] older nodes do not report it
+ * @param {Device} [device] absent if it was not recorded
  */
 export function authorText(user, device) {
   const name = device && (device.label || KINDS[device.kind] || (device.key_id && `the key ${device.key_id}`));

@@ -6,7 +6,7 @@
 
 import { get, urlOf } from "../common/api.js";
 import { isWithin, parentOf } from "../common/paths.js";
-import { matcher, olderSearchQuery, searchQuery } from "../common/words.js";
+import { matcher, searchQuery } from "../common/words.js";
 import { follow } from "./changes.js";
 import { isFolder } from "./kinds.js";
 import { order as preferredOrder } from "./preferences.js";
@@ -19,7 +19,7 @@ const RECENT_FILES = 100;
 const RETRY_MS = 3000;
 // Files that macOS and Windows create for themselves.
 const SYSTEM_FILE = /^(\.DS_Store|\._.+|Thumbs\.db|desktop\.ini)$/is;
-// The folder that the bisync recipe of earlier releases creates.
+// The folder in which scripts around rclone bisync keep their markers.
 const SYNC_MARKERS = ".sync-markers";
 
 const byName = new Intl.Collator(undefined, { numeric: true, sensitivity: "base" });
@@ -40,8 +40,6 @@ export class Listing extends EventTarget {
   directory;
   error;
   isLoading = true;
-  /** Whether a node that is not upgraded yet has answered a part of the search. */
-  ignoresFolders = false;
   /** The number of entries, before filtering. */
   total = 0;
   /** The number of system files, which `total` includes only if they are shown. */
@@ -246,11 +244,7 @@ export class Listing extends EventTarget {
     let url = urlOf(this.folder, query, "directories");
     if (this.search) url = urlOf(this.folder, { ...query, ...searchQuery(this.search) }, "search");
     else if (this.isRecent) url = urlOf(this.folder, { actions: true, limit: RECENT_FILES, other_homes: this.otherHomes }, "recent");
-    const page = await get(url, signal).catch((error) => {
-      if (!error.message.startsWith("a search has no query parameter 'query'")) throw error;
-      this.ignoresFolders = true;
-      return get(urlOf(this.folder, { ...query, ...olderSearchQuery(this.search) }, "search"), signal);
-    });
+    const page = await get(url, signal);
     const ordinary = page.items.filter((entry) => !isSystemFile(entry));
     return { ...page, items: this.showsSystemFiles ? page.items : ordinary, systemFiles: page.items.length - ordinary.length };
   }

@@ -71,9 +71,8 @@ function DestinationBar({ isMove, entries, listing }) {
   `;
 }
 
-function summaryOf({ isLoading, total, count, filter, search, sorted, isIncomplete, ignoresFolders }) {
+function summaryOf({ isLoading, total, count, filter, search, sorted, isIncomplete }) {
   if (isLoading) return `${search ? "Searching" : "Loading"}…`;
-  if (ignoresFolders) return `${countText(total, "match", "matches")} by name only, because the server is being upgraded`;
   if (!total) return "";
   if (search) return countText(total, "match", "matches");
   if (filter) return `${numberText(count)} of ${countText(total, "item")}. Press Enter to search everywhere.`;

@@ -12,7 +12,6 @@ import { html, useState } from "../common/preact.js";
 import { Action, Check, Copyable, Empty, Field, Form, Loaded, Table } from "../common/widgets.js";
 import { modified } from "../files/operations.js";
 import { order } from "../files/preferences.js";
-import { sharingIn } from "./policy.js";
 
 const UNLIMITED = 0;
 // Without write permission, a link has at most this many uses and lasts at most a day.
@@ -109,8 +108,7 @@ export function EntryLinks({ entry, onChanged }) {
   async function create({ lifetime, count, password, includesPrivate }) {
     const terms = { path: entry.path, kind, expiry_seconds: Number(lifetime), max_uses: Number(count) };
     if (showsFolder) {
-      if (await sharingIn(entry.path)) terms.include_private = includesPrivate;
-      else if (!includesPrivate) throw new Error("Until all nodes are upgraded, a link to a folder must include your private items.");
+      terms.include_private = includesPrivate;
       if (!(await confirmExtent(entry.path, includesPrivate))) return;
     }
     const { url } = await call("POST", "links/generate", password ? { ...terms, password } : terms);

@@ -56,7 +56,7 @@ const privacyOf = (item) => ({ ...ifPrivate(item.privateFolder), ...(item.isPriv
  */
 export async function send(item, onChunk) {
   try {
-    if (item.file.size <= LARGE_BYTES || !(await sendInChunks(item, onChunk))) await sendWhole(item);
+    await (item.file.size <= LARGE_BYTES ? sendWhole(item) : sendInChunks(item, onChunk));
   } catch (error) {
     // The status is the same if the private folder is gone.
     const existing = error.status === 412 && !item.replace && (await headOf(item.path, item.stop.signal));
@@ -84,7 +84,7 @@ async function sendWhole(item) {
   }
 }
 
-/** Upload a large file. Return false if the server has no resumable uploads, as during an upgrade. */
+/** Upload a large file. */
 async function sendInChunks(item, onChunk) {
   const { file, stop } = item;
   let url = findSaved(item)?.url;
@@ -105,12 +105,7 @@ async function sendInChunks(item, onChunk) {
       url = null;
     }
   }
-  try {
-    url ??= await createUpload(item);
-  } catch (error) {
-    if (error.status === 404) return false;
-    throw error;
-  }
+  url ??= await createUpload(item);
   while (item.sent < file.size) {
     const start = item.sent;
     const headers = { "Content-Type": "application/offset+octet-stream", "Upload-Offset": start };
@@ -127,7 +122,6 @@ async function sendInChunks(item, onChunk) {
     }
   }
   removeSaved(url);
-  return true;
 }
 
 async function createUpload(item) {
