@@ -5,7 +5,6 @@ The accepted forms are OpenSSH's single line and RFC 4716. No error message quot
 """
 
 import base64
-import codecs
 import hashlib
 import re
 from collections.abc import Callable
@@ -14,7 +13,7 @@ from typing import NamedTuple
 from callfs.errors import BadRequest
 
 MAX_LENGTH = 16_384
-"""The maximum size of a key file. That of the largest RSA key has 6 KiB in UTF-16."""
+"""The maximum size of a key file. That of the largest RSA key has 3 KiB."""
 
 KEY_TYPES = ("ssh-ed25519", "ecdsa-sha2-nistp256", "ecdsa-sha2-nistp384", "ecdsa-sha2-nistp521", "ssh-rsa")
 MIN_RSA_BITS = 2048
@@ -63,7 +62,10 @@ def parse_public_key(content: str | bytes, *, only_form: bool = False) -> SshPub
     :param only_form: whether to leave the check of the key's numbers to the server. That needs no library.
     :raises BadRequest: the content is anything else, or the key's type or size is not accepted.
     """
-    text = _decode(content[:MAX_LENGTH])
+    head = content[:MAX_LENGTH]
+    text = (head.decode(errors="replace") if isinstance(head, bytes) else head).removeprefix("\ufeff")
+    if "\0" in text:
+        raise BadRequest("this is not an SSH public key in UTF-8; use the .pub file, and save it as UTF-8")
     if _PRIVATE.search(text):
         raise BadRequest(
             "this is a private key, which must stay secret; use its public key, usually in a file that ends in .pub"
@@ -89,15 +91,6 @@ def parse_public_key(content: str | bytes, *, only_form: bool = False) -> SshPub
     load = _load_form if only_form else _load
     blob, comment = _parse_line(start["type"], body, load) if start["type"] else _parse_rfc_4716(body, load)
     return SshPublicKey(blob, "".join(filter(str.isprintable, " ".join(comment.split()))))
-
-
-def _decode(content: str | bytes) -> str:
-    if isinstance(content, bytes):
-        if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-            return content.decode("utf-16", "replace")
-        content = content.decode("utf-8", "replace")
-    # UTF-16 without a byte order mark is ASCII with NULs, as far as a key is concerned.
-    return content.removeprefix("\ufeff").replace("\0", "")
 
 
 def _parse_line(key_type: str, body: str, load: _Load) -> tuple[bytes, str]:

@@ -15,6 +15,7 @@ from jsonschema import Draft7Validator
 import callfs
 from callfs.config.loader import load
 from callfs.config.schema import GIB, MIB, VALUE_TYPES
+from callfs.migrations.config import REMOVED
 from etc.dev.check_release import chart_problems
 from tests.support.helm_chart import ACCEPTED, CACHED, CHART, REFUSED, STATELESS
 
@@ -67,7 +68,7 @@ def test_refused(name, values):
 def test_schema_lists_the_settings():
     """Add a new setting to ``config`` in ``values.schema.json``, or to ``RESERVED``."""
     expected = {key for key, kind in VALUE_TYPES.items() if not kind.secret and not RESERVED.fullmatch(key)}
-    assert set(settings_in(SCHEMA["properties"]["config"])) == expected
+    assert set(settings_in(SCHEMA["properties"]["config"])) == expected | REMOVED.keys()
 
 
 def test_version_is_that_of_the_package():

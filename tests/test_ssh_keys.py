@@ -40,7 +40,6 @@ ACCEPTED = {
 FORMS = {
     "text": LINE,
     "BOM and CRLF": f"{LINE}\r\n".encode("utf-8-sig"),
-    "UTF-16": f"{LINE}\r\n".encode("utf-16"),
     "blank lines and comments": f"\n\n# ssh-rsa AAAA was lost\n  {LINE}  \n\n",
     "tabs": LINE.replace(" ", "\t"),
     "no-break spaces": LINE.replace(" ", "\xa0"),
@@ -55,7 +54,8 @@ FORMS = {
 }
 REFUSED = {
     "OpenSSH private": (private_text(), "private key"),
-    "private in UTF-16": (private_text().encode("utf-16-le"), "private key"),
+    "UTF-16": (f"{LINE}\r\n".encode("utf-16"), "save it as UTF-8"),
+    "private in UTF-16": (private_text().encode("utf-16-le"), "use the .pub file"),
     "private without its first line": (private_text().partition("\n")[2], "private key"),
     "PEM private": (private_text(PrivateFormat.PKCS8), "private key"),
     "PuTTY private": ("PuTTY-User-Key-File-3: ssh-ed25519\nEncryption: none\n", "private key"),

@@ -52,7 +52,6 @@ from callfs.sharing import is_explicit
 from callfs.storage.cluster_state import with_omitted_heartbeat
 from callfs.storage.context import MICROSECONDS
 from callfs.storage.finding_codes import Code, Kind, Subject, about
-from callfs.storage.finding_identity import identify
 from callfs.storage.findings import Finding, Verdict, warning
 from callfs.telemetry.metrics import Metrics
 lazy from callfs.sftp.host_keys import read_files
@@ -97,7 +96,7 @@ def doctor() -> None:
     show(_to_findings(Code.CONFIGURATION_WARNING, about(Kind.CONFIGURATION), loaded.warnings))
     show(
         Finding(Code.CONFIGURATION_DOUBT, about(Kind.CONFIGURATION), text, is_advisory=True)
-        for text in loaded.doubts
+        for text in (*loaded.doubts, *loaded.conversions)
     )
     show(check_conversion(loaded.path))
     show(check_machine(config, running_pid(config)))
@@ -199,7 +198,10 @@ def check_daemon(config: Config, nodes: list[Instance], reported: set[str]) -> I
     contacted = {node_subject(node): check_node(config, node, len(nodes) == 1) for node in nodes}
     yield from contacted.values()
     for each in findings:
-        code, subject = identify(each)
+        # A patch release on another node may know more codes and kinds.
+        code = next((known for known in Code if known == each["code"]), Code.UNCLASSIFIED)
+        kind = next((known for known in Kind if known == each["subject_kind"]), Kind.OTHER)
+        subject = Subject(kind, each["subject_name"] or "", each["subject"])
         is_problem = each["severity"] not in ("ok", "info") or bool(each.get("alarm"))
         if each["node"] == own_id and subject.label in reported:
             continue
@@ -207,8 +209,6 @@ def check_daemon(config: Config, nodes: list[Instance], reported: set[str]) -> I
             continue
         is_fallback = code is Code.FALLBACK or subject.kind is Kind.SANDBOX  # only the daemon can find these
         if is_problem or is_fallback or (each["node"] is None and subject.kind is not Kind.HISTORY):
-            # An older daemon does not mark its advisory findings.
-            is_limitation = each["severity"] == "warning" and subject.kind in (Kind.REDUNDANCY, Kind.METADATA)
             is_elsewhere = each["node"] not in (None, own_id) and each["severity"] != "critical"
             step = f"\n        Next step: {printable(each['next_step'])}" if each["next_step"] else ""
             yield Finding(
@@ -216,7 +216,7 @@ def check_daemon(config: Config, nodes: list[Instance], reported: set[str]) -> I
                 subject._replace(label=printable(subject_of(each))),
                 printable(each["text"]) + step,
                 verdict=Verdict.NEEDS_ATTENTION if is_problem else Verdict.SAFE,
-                is_advisory=is_elsewhere or each.get("advisory", is_limitation),
+                is_advisory=is_elsewhere or each["advisory"],
             )
 
 

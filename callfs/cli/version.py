@@ -7,11 +7,9 @@ Each library is loaded and asked for its version, because the version that a pac
 import json
 import os
 import platform
-import re
 import sys
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass
-from importlib import import_module
 from pathlib import Path
 from typing import Any
 
@@ -33,7 +31,6 @@ _KINDS = {
     "source": "source directory",
     "wheel": "Python package",
 }
-_SHARED_OPENSSL = r"libcrypto[-.].*"
 
 
 @dataclass(frozen=True)
@@ -95,7 +92,7 @@ class Software:
 
 
 @click.command()
-@click.option("-v", "--verbose", is_flag=True, help="Also show the build, Python, SQLite and each copy of OpenSSL.")
+@click.option("-v", "--verbose", is_flag=True, help="Also show the build, Python, SQLite, OpenSSL and libpq.")
 @click.option("--json", "as_json", is_flag=True, help="Print all of that as one JSON object.")
 def version(verbose: bool, as_json: bool) -> None:
     """
@@ -117,7 +114,7 @@ def version(verbose: bool, as_json: bool) -> None:
 def inspect_software() -> Software:
     """Load the libraries, and describe this program."""
     python = Library("Python", None, platform.python_version(), os.path.realpath(sys.executable))
-    return Software(read_build(), *_installation(), [python, _sqlite(), *_openssl_copies()])
+    return Software(read_build(), *_installation(), [python, _sqlite(), *_tls_libraries()])
 
 
 def _installation() -> tuple[str, Path]:
@@ -139,19 +136,17 @@ def _sqlite() -> Library:
         import sqlite3
     except ImportError as error:
         return _failed("SQLite", None, error)
-    return Library("SQLite", None, sqlite3.sqlite_version, next(iter(_loaded_files(r"libsqlite3[-.].*")), None))
+    return Library("SQLite", None, sqlite3.sqlite_version)
 
 
-def _openssl_copies() -> Iterator[Library]:
-    """Yield Python's OpenSSL, the one that is linked into cryptography, and every other shared one."""
+def _tls_libraries() -> Iterator[Library]:
+    """Yield the OpenSSL of Python and of cryptography, and psycopg's libpq, which does not tell that of its own."""
     try:
         import ssl
     except ImportError as error:
         yield _failed("OpenSSL", "Python", error)
-        own = None
     else:
-        own = _openssl_of("_ssl")
-        yield Library("OpenSSL", "Python", _number(ssl.OPENSSL_VERSION), own)
+        yield Library("OpenSSL", "Python", _number(ssl.OPENSSL_VERSION))
     if sys.platform != "linux" or not has_server():
         return  # the clients use only Python's
     try:
@@ -159,59 +154,13 @@ def _openssl_copies() -> Iterator[Library]:
     except ImportError as error:
         yield _failed("OpenSSL", "cryptography", error)
     else:
-        file = _openssl_of("cryptography.hazmat.bindings._rust")
-        yield Library("OpenSSL", "cryptography", _number(backend.openssl_version_text()), file)
+        yield Library("OpenSSL", "cryptography", _number(backend.openssl_version_text()))
     try:
-        import_module("psycopg")
+        from psycopg import pq
     except ImportError as error:
-        yield _failed("OpenSSL", "psycopg", error)
-    # A wheel may bring more than one, such as an older copy for its Kerberos library.
-    for file in _loaded_files(_SHARED_OPENSSL):
-        if file != own:
-            directory = Path(file).parent
-            wheel = directory.stem.removesuffix("_binary") if directory.suffix == ".libs" else "other"
-            yield _shared_openssl(wheel, file)
-
-
-def _shared_openssl(used_by: str, file: str) -> Library:
-    import ctypes
-
-    try:
-        function = ctypes.CDLL(file).OpenSSL_version
-    except (OSError, AttributeError) as error:
-        return _failed("OpenSSL", used_by, error)
-    function.argtypes, function.restype = [ctypes.c_int], ctypes.c_char_p
-    return Library("OpenSSL", used_by, _number(function(0).decode()), file)
-
-
-def _openssl_of(module: str) -> str | None:
-    """Return the shared OpenSSL that an extension module uses, or the module's own file if it contains one."""
-    if sys.platform != "linux":
-        return None
-    file: str | None = getattr(sys.modules[module], "__file__", None)
-    try:
-        import ctypes
-
-        # The lookup searches the module and the libraries that it needs. A copy inside it exports no symbols.
-        address = ctypes.cast(ctypes.CDLL(file).OpenSSL_version, ctypes.c_void_p).value or 0
-    except ImportError, OSError, AttributeError:
-        return file
-    return next((name for addresses, name in _mappings() if address in addresses), None)
-
-
-def _loaded_files(pattern: str) -> list[str]:
-    """Return the files in this process whose names match a pattern."""
-    return sorted({file for _, file in _mappings() if re.fullmatch(pattern, os.path.basename(file))})
-
-
-def _mappings() -> Iterator[tuple[range, str]]:
-    """Yield the addresses and the path of each mapped file. Only Linux tells them."""
-    try:
-        text = os.fsdecode(Path("/proc/self/maps").read_bytes())
-    except OSError:
-        return
-    for start, end, file in re.findall(r"(?m)^(\w+)-(\w+) [^/\n]*(/.*)$", text):
-        yield range(int(start, 16), int(end, 16)), file
+        yield _failed("libpq", "psycopg", error)
+    else:
+        yield Library("libpq", "psycopg", pq.version_pretty(pq.version()))
 
 
 def _number(text: str) -> str:

@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 
 from callfs.client.client import Client
 from callfs.client.errors import InvalidLogin
+from callfs.migrations.logins import convert_ca_file
 from callfs.runtime.portable import local_os, user_directory
 from callfs.runtime.tls_client import client_context
 
@@ -71,7 +72,7 @@ def _parse_address(text: str) -> tuple[str, int]:
 def trusting(ca_file: str) -> ssl.SSLContext:
     """Return a TLS context that trusts the certificates in a file in addition to the system's."""
     try:
-        return client_context(ca_file)
+        return client_context(ca_file, ca_text=convert_ca_file(ca_file))
     except (ssl.SSLError, ValueError) as error:
         raise InvalidLogin(f"the CA file {ca_file} contains no certificate in PEM format") from error
     except OSError as error:

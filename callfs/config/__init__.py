@@ -8,7 +8,6 @@ locations, suggests keys, reads secrets from files and keeps them out of all out
 ``schema.py``        Defines every key with its type and default
 ``loader.py``        Loads the configuration from defaults, a file and the environment
 ``files.py``         Finds and reads the configuration file
-``encodings.py``     Converts text in UTF-16 or with a byte order mark to plain UTF-8
 ``parsers.py``       Parses YAML and JSON strictly
 ``environment.py``   Reads settings from environment variables
 ``sources.py``       Raw values, their source locations, and the problems found in them

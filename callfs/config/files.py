@@ -1,16 +1,15 @@
 """Finds and reads the configuration file and the files that it references."""
 
-import codecs
 import errno
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from callfs.config.encodings import UnknownEncoding, to_utf8
 from callfs.config.parsers import InvalidJson, InvalidYaml, KeyPath, parse_json, parse_yaml
 from callfs.config.sources import ConfigurationError, Problem, UnreadableFile, type_name
+from callfs.migrations.config import convert_encoding, encoding_note
 from callfs.runtime.quantities import size_text
 
 DEFAULT_FILE_NAMES = ("config.yaml", "config.yml", "config.json")
@@ -18,6 +17,9 @@ SYSTEM_FILE = Path("/etc/callfs/config.yaml")
 HIDDEN_DIRECTORIES = ("/home", "/root", "/run/user", "/tmp", "/var/tmp", "/dev", "/proc", "/sys")  # noqa: S108  # nosec B108
 """The directories that the sandbox of the systemd units hides or replaces."""
 MAX_FILE_BYTES = 1024 * 1024
+
+Note = Callable[[str], object]
+"""Receives the warning about a file that had to be converted."""
 
 
 @dataclass(frozen=True)
@@ -58,14 +60,14 @@ def _may_exist(path: Path) -> bool:
     return True
 
 
-def read_file(path: Path) -> ConfigFile:
+def read_file(path: Path, note: Note | None = None) -> ConfigFile:
     """
     Read a configuration file as YAML or JSON, depending on its extension.
 
     :raises callfs.config.sources.ConfigurationError: the file cannot be read or parsed.
     """
     try:
-        text = read_text(path)
+        text = read_text(path, note)
         tree, lines = parse_yaml(text) if path.suffix.lower() in (".yaml", ".yml") else _parse_json(path, text)
     except UnreadableFile as error:
         raise ConfigurationError([Problem("", f"the configuration can't be read: {error}", str(path))]) from None
@@ -88,9 +90,9 @@ def _parse_json(path: Path, text: str) -> tuple[Any, dict[KeyPath, int]]:
     return (parse_json(text) if text.strip() else None), {}
 
 
-def read_text(path: Path) -> str:
+def read_text(path: Path, note: Note | None = None) -> str:
     """
-    Return the text of a file in UTF-8, or in UTF-16 or UTF-32 with a byte order mark.
+    Return the text of a file in UTF-8.
 
     :raises callfs.config.sources.UnreadableFile: the file is missing, inaccessible, too large or in another
         encoding.
@@ -102,25 +104,23 @@ def read_text(path: Path) -> str:
         raise UnreadableFile(_reason(error)) from None
     if len(content) > MAX_FILE_BYTES:
         raise UnreadableFile(f"it is larger than {size_text(MAX_FILE_BYTES)}")
-    if b"\0" in content[:2] and not content.startswith(codecs.BOM_UTF32_BE):
-        raise UnreadableFile("it is UTF-16 without a byte order mark: save it as UTF-8")
+    converted = convert_encoding(content)
+    if note is not None and converted != content:
+        note(encoding_note(path))
     try:
-        content = to_utf8(content)
-        return content.decode()
-    except UnknownEncoding as error:
-        raise UnreadableFile(str(error)) from None
+        return converted.decode("utf-8-sig")
     except UnicodeDecodeError as error:
-        line = content.count(b"\n", 0, error.start) + 1
-        raise UnreadableFile(f"it isn't UTF-8 (line {line})") from None
+        line = error.object.count(b"\n", 0, error.start) + 1
+        raise UnreadableFile(f"it isn't UTF-8 (line {line}); save it as UTF-8") from None
 
 
-def read_value(path: Path) -> str:
+def read_value(path: Path, note: Note | None = None) -> str:
     """
     Return the value stored in a file: its text without trailing newlines.
 
     :raises callfs.config.sources.UnreadableFile: the file is empty, or :func:`read_text` failed.
     """
-    text = read_text(path).rstrip("\r\n")
+    text = read_text(path, note).rstrip("\r\n")
     if not text:
         raise UnreadableFile("it is empty")
     return text

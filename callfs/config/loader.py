@@ -1,19 +1,21 @@
 """Loads the configuration from defaults, a file and the environment, in increasing order of precedence."""
 
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from operator import attrgetter
 from pathlib import Path
 
 from callfs.config.budget import budget_doubts, divide
 from callfs.config.environment import SHORT_NAMES, read_environment
-from callfs.config.files import DEFAULT_FILE_NAMES, SYSTEM_FILE, find_file, read_file, read_text, read_value
+from callfs.config.files import DEFAULT_FILE_NAMES, SYSTEM_FILE, Note, find_file, read_file, read_text, read_value
 from callfs.config.merge import assemble, flatten_tree, with_implied
 from callfs.config.rules import rule_problems, rule_warnings, unsupported_options
 from callfs.config.scalars import FilePath
 from callfs.config.schema import VALUE_TYPES, Config
 from callfs.config.sources import ConfigurationError, Origin, Problem, RawText, RawValue, UnreadableFile
 from callfs.config.types import Optional
+from callfs.migrations.config import convert_values
 from callfs.runtime.cores import usable_cores
 from callfs.runtime.memory import memory_limit, usable_memory
 
@@ -30,6 +32,7 @@ class LoadedConfig:
     :param inputs: all files whose content or absence determined the result.
     :param doubts: warnings about valid values whose unit may be a mistake, or that do not fit this machine. They
         never make a check fail.
+    :param conversions: the notes of :mod:`callfs.migrations.config`. They never make a check fail either.
     """
 
     config: Config
@@ -38,11 +41,12 @@ class LoadedConfig:
     path: Path | None = None
     inputs: tuple[Path, ...] = ()
     doubts: tuple[str, ...] = ()
+    conversions: tuple[str, ...] = ()
 
     @property
     def all_warnings(self) -> tuple[str, ...]:
-        """The warnings and the doubts, for printing and logging."""
-        return self.warnings + self.doubts
+        """The warnings, the doubts and the conversions, for printing and logging."""
+        return self.warnings + self.doubts + self.conversions
 
 
 def load(
@@ -59,21 +63,26 @@ def load(
     """
     path = find_file(config_path, cwd, system_file)
     inputs = [cwd / config_path] if config_path else [*(cwd / name for name in DEFAULT_FILE_NAMES), system_file]
+    notes: list[str] = []
 
     def read_input(file: Path) -> str:
         inputs.append(file)
-        return read_value(file)
+        return read_value(file, notes.append)
 
-    in_file, file_problems = _values_in_file(path, read_input)
+    in_file, file_problems = _values_in_file(path, read_input, notes.append)
     environment = read_environment(environ, cwd, read_input)
     config, sources, problems = assemble(in_file or {}, environment, cwd)
+    values, conversions = convert_values({**(in_file or {}), **environment.values})
     problems = [*file_problems, *problems]
     if in_file is not None:
         rejected = {problem.key for problem in problems}
-        found = [*rule_problems(config), *unsupported_options(config, sources), *_missing_files(config)]
-        given_values = {**in_file, **environment.values}
+        found = [
+            *rule_problems(config),
+            *unsupported_options(config, sources),
+            *_missing_files(config, notes.append),
+        ]
         problems += [
-            _with_doubts(_with_source(problem, sources), given_values, rejected)
+            _with_doubts(_with_source(problem, sources), values, rejected)
             for problem in found
             if not _is_consequence(problem.key, rejected)
         ]
@@ -88,8 +97,12 @@ def load(
     inputs += _required_files(config).values()
     warnings = (*environment.warnings, *rule_warnings(config, implied))
     budget = divide(config, usable_cores(), usable_memory())
-    doubts = (*_doubts({**(in_file or {}), **environment.values}), *budget_doubts(config, budget, memory_limit()))
-    return LoadedConfig(config, sources, warnings, path, tuple(inputs), doubts)
+    doubts = (*_doubts(values), *budget_doubts(config, budget, memory_limit()))
+    if config.encryption.key_file is not None:
+        with suppress(UnreadableFile):  # only its note matters here, because the keys are loaded and checked later
+            read_text(config.encryption.key_file, notes.append)
+    notes += conversions
+    return LoadedConfig(config, sources, warnings, path, tuple(inputs), doubts, tuple(dict.fromkeys(notes)))
 
 
 def load_valid_parts(config_path: Path | None, environ: Mapping[str, str], cwd: Path) -> Config:
@@ -136,13 +149,13 @@ def _no_file_problem(cwd: Path, system_file: Path) -> Problem:
 
 
 def _values_in_file(
-    path: Path | None, read: Callable[[Path], str]
+    path: Path | None, read: Callable[[Path], str], note: Note | None = None
 ) -> tuple[dict[str, RawValue] | None, tuple[Problem, ...]]:
     """Return the file's values and problems. The values are ``None`` if it is unreadable, so no rule applies."""
     if path is None:
         return {}, ()
     try:
-        file = read_file(path)
+        file = read_file(path, note)
     except ConfigurationError as error:
         return None, error.problems
     values, problems = flatten_tree(file.tree, Origin(str(path), path.parent, read, file.lines))
@@ -164,10 +177,10 @@ def _required_files(config: Config) -> dict[str, Path]:
     return files
 
 
-def _missing_files(config: Config) -> Iterator[Problem]:
+def _missing_files(config: Config, note: Note) -> Iterator[Problem]:
     for key, value in _required_files(config).items():
         try:
-            read_text(value)
+            read_text(value, note)
         except UnreadableFile as error:
             yield Problem(key, f"the file {value} can't be read: {error}")
 

@@ -10,6 +10,7 @@ from callfs.config.schema import GROUPS, SECTIONS, VALUE_TYPES, Config
 from callfs.config.sources import ConfigurationError, Origin, Problem, RawValue, type_name
 from callfs.config.types import MapOf
 from callfs.config.unknown_keys import unknown_key
+from callfs.migrations.config import REMOVED, convert_values
 
 Sources = dict[str, str]
 
@@ -31,7 +32,7 @@ def flatten_tree(tree: Mapping[Any, Any], origin: Origin) -> tuple[dict[str, Raw
                     read(value or {}, f"{key}.", place)
                 else:
                     problems.append(Problem(key, f"{type_name(value)} given, allowed: a map of keys", str(place)))
-            elif prefix and key in VALUE_TYPES:
+            elif prefix and (key in VALUE_TYPES or key in REMOVED):
                 values[key] = RawValue(value, place)
             else:
                 problems.append(unknown_key(key, VALUE_TYPES if prefix else SECTIONS, place))
@@ -53,8 +54,9 @@ def assemble(
     parsed: dict[str, Any] = {}
     sources: Sources = {}
     problems: list[Problem] = []
+    values, _ = convert_values({**in_file, **environment.values})
     for key, kind in VALUE_TYPES.items():
-        whole = environment.values.get(key) or in_file.get(key)
+        whole = values.get(key)
         entries = environment.entries.get(key, {})
         if whole is None and not entries:
             continue
@@ -83,7 +85,6 @@ def with_implied(config: Config, sources: Mapping[str, str]) -> tuple[Config, So
     if config.raft_metadata and config.metadata_store.type != "raft":
         config = replace(config, metadata_store=replace(config.metadata_store, type="raft"))
         found["metadata_store.type"] = "implied by raft.enabled"
-    # Earlier releases have neither setting, so an upgrade opens no bucket to other origins.
     if "s3.default_cors_origins" not in sources and (config.auth.root_user or config.s3.buckets):
         config = replace(config, s3=replace(config.s3, default_cors_origins=("*",)))
         cause = "auth.root_user" if config.auth.root_user else "s3.buckets"

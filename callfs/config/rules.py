@@ -26,7 +26,7 @@ EXAMPLE_LINK_SECRETS = frozenset(("change-me-link-secret",))
 """The maximum number of workers with ``workers: auto``. It is capped because all writes go through one process."""
 SERVER_STORE_TYPES = ("postgres", "redis")
 RESERVED_USERS = frozenset((ROOT_USER, INTERNAL_USER))
-_LEGACY_USER = re.compile(r"api-user-[0-9]+")
+_NUMBERED_USER = re.compile(r"api-user-[0-9]+")
 _USED_WHEN: Mapping[str, tuple[str, Callable[[Config], bool]]] = {
     "server.quic_listen_addr": ("server.enable_quic is true", lambda config: config.server.enable_quic),
     "server.acme_": ("server.acme_domains is set", lambda config: bool(config.server.acme_domains)),
@@ -113,8 +113,6 @@ def rule_warnings(config: Config, implied: Container[str]) -> list[str]:
     ]
     if config.is_url_guessed and has_peers(config):
         warnings.append(guessed_url_warning(config))
-    if config.erasure.shard_path is not None:
-        warnings.append("erasure.shard_path: has no effect: shards are stored alongside the other blobs")
     return [*warnings, *unused_option_warnings(config, implied)]
 
 
@@ -135,7 +133,7 @@ def guessed_url_warning(config: Config) -> str:
 
 def _users(config: Config) -> Iterator[Problem]:
     for user in config.auth.api_key_users:
-        if user in RESERVED_USERS or _LEGACY_USER.fullmatch(user):
+        if user in RESERVED_USERS or _NUMBERED_USER.fullmatch(user):
             yield Problem(f"auth.api_key_users.{user}", "this user id is reserved: choose another")
     for i, user in enumerate(config.auth.admins):
         if user in RESERVED_USERS:
@@ -152,7 +150,7 @@ def _root_user(config: Config) -> Iterator[Problem]:
             f"missing: set CALLFS_ROOT_PASSWORD to a secret of at least {MIN_SECRET_LENGTH} characters, together "
             "with CALLFS_ROOT_USER",
         )
-    if user is not None and (user in RESERVED_USERS or _LEGACY_USER.fullmatch(user)):
+    if user is not None and (user in RESERVED_USERS or _NUMBERED_USER.fullmatch(user)):
         yield Problem("auth.root_user", f"the user id {user} is reserved: choose another, such as admin")
     if user is not None and user in config.auth.api_key_users and user not in config.auth.admins:
         yield Problem("auth.admins", root_promotion_text(user))

@@ -14,7 +14,6 @@ from callfs.config.addresses import base_url, is_listen_address, parse_host_port
 from callfs.config.secret import MIN_SECRET_LENGTH, Secret
 from callfs.config.sources import Origin, RawText
 from callfs.config.types import ListOf, ValueType
-from callfs.runtime.file_status import exists
 from callfs.runtime.quantities import (
     bytes_from_text,
     doubt_about_duration,
@@ -298,10 +297,6 @@ class FilePath(ValueType):
 
     def check(self, key: str, value: object, origin: Origin) -> Path:
         text = self._text.check(key, value, origin)
-        if text.startswith(("~", "$")) and exists(origin.base / Path(text).parts[0]):
-            # Earlier versions treated these characters literally and may have created this directory, which then
-            # holds data.
-            return origin.base / text
         if text.startswith("$"):
             self.reject(key, value, origin, "a full path: variables such as $HOME aren't expanded")
         try:

@@ -169,9 +169,9 @@ class AuthConfig:
     oidc: OidcConfig = field(default_factory=OidcConfig)
 
     def keys_by_user(self) -> dict[str, Keys]:
-        """Return all API keys by user. Key n of the legacy list, counting from 0, belongs to ``api-user-<n>``."""
-        legacy = {f"api-user-{n}": (key,) for n, key in enumerate(self.api_keys)}
-        return {**self.named_keys(), **legacy}
+        """Return all API keys by user. Key n of ``api_keys``, counting from 0, belongs to ``api-user-<n>``."""
+        numbered = {f"api-user-{n}": (key,) for n, key in enumerate(self.api_keys)}
+        return {**self.named_keys(), **numbered}
 
     def single_key_users(self) -> frozenset[str]:
         """Return the users who have exactly one API key."""
@@ -316,7 +316,6 @@ class ErasureConfig:
     automatic: Flag = False
     min_file_size: Annotated[int, Size()] = MIB
     shard_backend: BackendName = "localfs"
-    shard_path: Annotated[Path | None, Optional(FilePath())] = None
     write_parity: Annotated[int | None, Optional(Integer(1, 255))] = None
     chunk_size: Annotated[int, Size(minimum=1)] = 256 * KIB
     repair_delay: Seconds = 900.0

@@ -33,7 +33,6 @@ _PREFIXES = (
 _LOCAL_KEYS = (
     "auth.root_user",
     "auth.root_password",
-    "erasure.shard_path",
     "backend.s3_cache_path",
     "backend.s3_cache_size",
 )

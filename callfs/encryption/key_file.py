@@ -8,9 +8,9 @@ import stat
 from collections.abc import Callable
 from pathlib import Path
 
-from callfs.config.encodings import UnknownEncoding, encode_like, to_utf8
 from callfs.encryption.keys import MAX_KEY_NUMBER, SECRET_BYTES, Key, Keyring
 from callfs.errors import KeysUnusable
+from callfs.migrations.config import convert_encoding
 from callfs.runtime.durable_files import replace_durably
 from callfs.runtime.file_status import exists, lexists
 
@@ -60,7 +60,7 @@ def _add_key(path: Path, secret: bytes) -> Key:
         raise KeysUnusable(f"the key file {path} already has key {MAX_KEY_NUMBER}, which is the last possible one")
     end = "\r\n" if "\r\n" in text else "\n"
     text += f"{'' if text.endswith(end) else end}{key.number} {secret.hex()} {_checksum(key)}{end}"
-    replace_durably(path, encode_like(old, text), *_permissions(path, bool(old)))
+    replace_durably(path, text.encode(), *_permissions(path, bool(old)))
     return key
 
 
@@ -88,8 +88,8 @@ def _read(path: Path) -> bytes:
 
 def _text(path: Path, data: bytes) -> str:
     try:
-        return to_utf8(data).decode()
-    except UnknownEncoding, UnicodeDecodeError:
+        return convert_encoding(data).decode("utf-8-sig")
+    except UnicodeDecodeError:
         raise KeysUnusable(f"{path} is not a key file: it is not UTF-8 text") from None
 
 

@@ -106,7 +106,7 @@ def _newest_kind(kinds: Sequence[dict[Path, About]]) -> dict[Path, About]:
     ends = [(each[_head(each)], each) for each in kinds if each]
     if all(head.line is not None for head, _ in ends):
         return max(ends, key=lambda end: (end[0].claim, end[0].line and end[0].line.serial), default=(None, {}))[1]
-    # Earlier releases number the two kinds separately, so only the clock tells which was created last.
+    # The two kinds can be numbered separately, so only the clock tells which was created last.
     return max(ends, key=lambda end: end[0].at)[1]
 
 

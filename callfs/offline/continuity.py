@@ -171,7 +171,7 @@ def _has_further_changes(copy: Copy, backups: Sequence[About], owner: Claim) -> 
         if head.claim.installation not in predecessors or change is None or change.at <= seen.at:
             continue
         newest = newest_of_owner([each for each in backups if each.instance_id == head.instance_id])
-        is_unknown = newest is not None and newest.line is None  # an earlier release has continued the series
+        is_unknown = newest is not None and newest.line is None  # it may have continued any line
         if is_unknown or is_superseded(head, backups) or copy.has_tree_of(head):
             continue
         if all(each.has_change(change) is False for each in seen.positions):

@@ -22,7 +22,6 @@ While the backup is in progress, the directory is named ``unfinished``.
 
 import os
 import re
-from collections.abc import Iterable
 from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
@@ -32,6 +31,7 @@ import msgspec
 from callfs.backends.localfs.identity import Identity, UnreadableIdentity, parse_identity
 from callfs.fs.changes.position import Position
 from callfs.metadata.export_format import End, Header
+from callfs.migrations.backups import creation_order
 from callfs.offline.claims import Claim
 from callfs.runtime.quantities import count_text
 
@@ -114,16 +114,16 @@ class About(msgspec.Struct, frozen=True, kw_only=True):
     :param store_id: the identity of its metadata store.
     :param at: the timestamp at which the backup started.
     :param sequence: the position among the node's backups, from 1. It orders them even if the clock was wrong.
-        Older versions of CallFS did not number their backups, which is represented as 0.
-    :param follows_at: the latest ``at`` of the backups that existed before this one. An unnumbered backup is newer
-        than this one only if it is later than both timestamps, which can happen after a rollback.
+        It is 0 if it is unknown.
+    :param follows_at: the latest ``at`` of the backups that existed before this one. It places the unnumbered ones.
     :param includes_s3: whether the content that was only in S3 was saved too, named by its SHA-256.
     :param excludes_s3: whether the owner has chosen to omit that content.
     :param metadata_crc32: the CRC-32 of the metadata, if all of its records and inline files proved to be intact.
         While it matches, they need not be verified again.
     :param periods: the calendar rules of the rotation that follows this backup.
     :param settings_sha256: the digest of the encrypted settings, which can thus be verified without their key.
-    :param position: the position of the store. Releases before 0.7.0 recorded neither it, the claim nor the line.
+    :param position: the position of the store. It is empty if it is unknown.
+    :param line: the backup's line, or ``None`` if it is unknown.
     """
 
     instance_id: str
@@ -179,7 +179,7 @@ def history(directory: Path, instance_id: str, store_id: str | None = None) -> d
             manifest = read_manifest(generation)
             if manifest.instance_id == instance_id and store_id in (None, manifest.store_id):
                 found[generation] = manifest
-    return dict(sorted(found.items(), key=lambda item: _position(item[1], found.values())))
+    return dict(sorted(found.items(), key=lambda item: creation_order(item[1], found.values())))
 
 
 def backups_of(directory: Path, store_id: str) -> dict[Path, About]:
@@ -189,13 +189,6 @@ def backups_of(directory: Path, store_id: str) -> dict[Path, About]:
         with suppress(NoBackup):
             nodes.add(read_manifest(generation).instance_id)
     return {path: about for node in sorted(nodes) for path, about in history(directory, node, store_id).items()}
-
-
-def _position(manifest: About, others: Iterable[About]) -> tuple[int, bool, int]:
-    if manifest.sequence:
-        return manifest.sequence, False, manifest.at
-    follows = max((each.sequence for each in others if max(each.at, each.follows_at) < manifest.at), default=0)
-    return follows, True, manifest.at
 
 
 def newest_by_store(directory: Path) -> dict[str, Path]:
@@ -274,7 +267,7 @@ def read_manifest(generation: Path) -> About:
     except (OSError, msgspec.DecodeError) as error:
         raise NoBackup(f"{generation} is not a backup: {error}") from error
     if manifest.version not in (version_for(manifest.instance_id, False), ENCRYPTED_VERSION):
-        raise NoBackup(f"{generation} was created by a newer version of CallFS; upgrade this installation")
+        raise NoBackup(f"{generation} has a layout that this CallFS does not know; upgrade this installation")
     keys = manifest.fingerprints
     if manifest.version != version_for(manifest.instance_id, bool(keys)) or manifest.key not in (0, *keys):
         raise NoBackup(f"{generation / MANIFEST} is damaged: its keys do not match its version")

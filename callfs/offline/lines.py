@@ -11,7 +11,7 @@ The *owner* is the line of the newest backup that is not marked as diverged. Ano
 - by force, with ``--take-over``.
 
 The owner expires its own backups and those that its line began from. A diverged store expires only the backups that
-it has made since. Backups from before release 0.7.0 have no line, and belong to the owner.
+it has made since. Backups without a line belong to the owner.
 
 All functions take the manifests of one store's backups, with each series in order.
 """
@@ -166,7 +166,7 @@ def choose(newest: About, backups: Sequence[About]) -> Choice:
     :param newest: the owner's newest backup among the series that qualify.
     :param backups: those series, and the backups of other installations.
     """
-    if newest.line is None:  # an earlier release has made it, so nothing is known about it
+    if newest.line is None:  # nothing is known about it
         return Choice(newest, [each for each in heads(backups) if not is_superseded(each, backups)])
     newest = head_of(newest, backups)
     others = rivals(newest, backups)

@@ -11,19 +11,11 @@ def shared_memory(name: str, size_bytes: int) -> int:
     """
     Create an anonymous file of zeros to be mapped, and return a close-on-exec descriptor for it.
 
+    The Python of the binary releases has no ``memfd_create``. ``tempfile`` is avoided too, because its import may
+    itself need shared memory for an extension module.
+
     :param name: a label that appears in ``/proc``.
     """
-    try:
-        descriptor = os.memfd_create(name, os.MFD_CLOEXEC)
-    except AttributeError, OSError:
-        # Builds for old C libraries, such as conda-forge's, lack the function, and a sandbox may forbid the call.
-        return _unlinked_file(name, size_bytes)
-    os.ftruncate(descriptor, size_bytes)
-    return descriptor
-
-
-def _unlinked_file(name: str, size_bytes: int) -> int:
-    """Create the file without ``tempfile``, whose import may itself need shared memory for an extension module."""
     candidates = (_MEMORY_DIRECTORY, os.environ.get("TMPDIR", ""), *_DISK_DIRECTORIES)
     directory = next((each for each in candidates if os.access(each, os.W_OK)), os.curdir)
     path = os.path.join(directory, f"{name}-{os.urandom(16).hex()}")

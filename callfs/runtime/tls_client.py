@@ -46,11 +46,14 @@ class Trust(NamedTuple):
 _trusts: WeakKeyDictionary[ssl.SSLContext, Trust] = WeakKeyDictionary()
 
 
-def client_context(ca_file: str | None = None, *, with_system: bool = True) -> ssl.SSLContext:
+def client_context(
+    ca_file: str | None = None, *, with_system: bool = True, ca_text: str | None = None
+) -> ssl.SSLContext:
     """
     Return a context that trusts the system's CAs and those in a file.
 
     :param with_system: if false, a file replaces the system's CAs.
+    :param ca_text: the PEM text to trust beside the system's CAs in place of the file's content.
     :raises OSError: the file is unreadable or has no certificate.
     """
     if ca_file is not None and not with_system:
@@ -59,8 +62,10 @@ def client_context(ca_file: str | None = None, *, with_system: bool = True) -> s
         context = ssl.create_default_context()
         if _is_empty(context) and not os.environ.get("SSL_CERT_FILE"):
             _load_system_file(context)
-        if ca_file is not None:
-            _load_named_file(context, ca_file)
+        if ca_text:
+            context.load_verify_locations(cadata=ca_text)
+        elif ca_file is not None:
+            context.load_verify_locations(ca_file)
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     _trusts[context] = Trust(ca_file, ca_file is None and _is_empty(context))
     return context
@@ -80,17 +85,6 @@ def _load_system_file(context: ssl.SSLContext) -> None:
         except OSError:
             continue
         return
-
-
-def _load_named_file(context: ssl.SSLContext, ca_file: str) -> None:
-    try:
-        context.load_verify_locations(ca_file)
-    except ssl.SSLError:
-        # OpenSSL cannot read UTF-16, which Windows editors and PowerShell write. PEM is ASCII in any encoding.
-        text = Path(ca_file).read_bytes().replace(b"\0", b"").decode("ascii", "ignore")
-        if not text:
-            raise
-        context.load_verify_locations(cadata=text)
 
 
 def configure_libraries() -> None:

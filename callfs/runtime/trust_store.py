@@ -49,7 +49,7 @@ def bundle_file() -> str | None:
             certificates |= dict.fromkeys(each[0] + b"\n" for each in _CERTIFICATE.finditer(path.read_bytes()))
     try:
         return _in_memory(b"".join(certificates)) if certificates else None
-    except OSError:  # without memfd_create, the memory belongs to a file system that may be full
+    except OSError:  # the memory belongs to a file system that may be full
         return file
 
 

@@ -5,7 +5,6 @@ from typing import Any, ClassVar
 import msgspec
 from msgspec import inspect
 
-from callfs.config.encodings import UnknownEncoding, to_utf8
 from callfs.errors import BadRequest, PayloadTooLarge, UnsupportedMediaType
 from callfs.web.messages import Request
 from callfs.web.schemas import bare, rule_of
@@ -33,31 +32,29 @@ async def read_json[B: JsonBody](request: Request, body_type: type[B], default: 
 
 def decode[T: msgspec.Struct](raw: bytes, struct_type: type[T]) -> T:
     """
-    Decode a JSON object in UTF-8, UTF-16 or UTF-32 into an instance of ``struct_type``.
+    Decode a JSON object in UTF-8 into an instance of ``struct_type``.
 
     :raises BadRequest: the body is not a JSON object, or a field is missing, unknown or invalid. The message
         lists the unknown fields.
     """
     try:
-        raw = to_utf8(raw)
-    except UnknownEncoding as error:
-        raise BadRequest(f"the body isn't JSON: {error}") from None
-    if not raw.strip(b" \t\r\n"):
+        text = raw.decode("utf-8-sig")
+    except UnicodeDecodeError:
+        raise BadRequest("the body isn't JSON: it isn't valid UTF-8; send it as UTF-8") from None
+    if not text.strip(" \t\r\n"):
         raise BadRequest("the body is empty; a JSON object is expected")
-    _reject_unknown_fields(_decode_json(raw, dict[str, msgspec.Raw]), struct_type)
-    value: T = _decode_json(raw, struct_type)
+    _reject_unknown_fields(_decode_json(text, dict[str, msgspec.Raw]), struct_type)
+    value: T = _decode_json(text, struct_type)
     return value
 
 
-def _decode_json(raw: bytes, struct_type: Any) -> Any:
+def _decode_json(text: str, struct_type: Any) -> Any:
     try:
-        return msgspec.json.decode(raw, type=struct_type)
+        return msgspec.json.decode(text, type=struct_type)
     except msgspec.ValidationError as error:
         raise BadRequest(_explain(str(error), struct_type)) from None
     except msgspec.DecodeError as error:
         raise BadRequest(f"the body isn't JSON: {error}") from None
-    except UnicodeDecodeError:
-        raise BadRequest("the body isn't JSON: it isn't valid UTF-8") from None
     except RecursionError:
         raise BadRequest("the JSON body is nested too deeply") from None
 

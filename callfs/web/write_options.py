@@ -2,7 +2,7 @@
 The headers that modify a write: their declarations, how each front end treats them, and their only parser.
 
 Every kind of write request must classify every option, or this module cannot be imported. An option may be ignored
-only if a released version ignores it too, and if that loses nothing, exposes nothing and overwrites nothing.
+only if clients send it unasked or with every request, and if that loses, exposes and overwrites nothing.
 """
 
 import re
@@ -227,11 +227,15 @@ TUS = WriteOptions(
 )
 LINK = WriteOptions(
     honors=ETAGS + DATE + CHECKS + TYPE,
-    refuses=_WHOLE_FILE | {"the link's directory decides who can read an upload": READERS},
-    ignores={
-        "an anonymous sender must not choose these": STORED + TAGS + MODE + MTIME + OC_MTIME + PLACEMENT,
+    refuses=_WHOLE_FILE
+    | {
+        "the link's directory decides who can read an upload": IF_PRIVATE + MODE + READERS,
+        "an anonymous sender cannot choose it": TAGS + MTIME + PLACEMENT,
+    },
+    ignores=_OWNCLOUD
+    | {
+        "an anonymous sender must not choose these, and clients send them unasked": STORED,
         "an anonymous sender holds no locks, so a locked directory refuses the write": LOCK_TOKENS,
-        "the link already confines the write to its directory": IF_PRIVATE,
     },
 )
 WEBSOCKET = WriteOptions(
@@ -247,16 +251,25 @@ WEBDAV_FILE = WriteOptions(
 WEBDAV_DIRECTORY = WriteOptions(
     honors=IF_PRIVATE + MODE + READERS,
     native=CONDITIONS,
-    ignores=_NO_BODY | {"they apply only to files": RANGE + TYPE + STORED + TAGS + MTIME + OC_MTIME + PLACEMENT},
+    ignores=_NO_BODY
+    | {
+        "a directory has no content": RANGE + TYPE + STORED,
+        "clients that add these to every request would be unable to upload": TAGS + MTIME + OC_MTIME + PLACEMENT,
+    },
 )
 WEBDAV_COPY = WriteOptions(
     is_copy=True,
     honors=READERS,
     native=CONDITIONS,
-    refuses={"a copy has the whole content of its source": RANGE, "copy with copy_from instead": IF_PRIVATE},
+    refuses={
+        "a copy has the whole content of its source": RANGE,
+        "copy with copy_from instead": IF_PRIVATE,
+        "a copy has the tags and user metadata of its source; change them with PATCH": TAGS,
+        "a copy can't be given a mode; to make it private, send X-CallFS-Readers: private": MODE,
+    },
     ignores=_NO_BODY
     | {
-        "a copy has the attributes of its source, and is at least as private": TYPE + STORED + TAGS + MODE,
+        "a copy has those of its source, and clients send them unasked": TYPE + STORED,
         "clients that add these to every request would be unable to copy": MTIME + OC_MTIME + PLACEMENT,
     },
 )
@@ -270,11 +283,14 @@ BACKGROUND_COPY = WriteOptions(
     },
     ignores=_NO_BODY | _OWNCLOUD | {"they describe the request, not the files": TYPE + STORED},
 )
-_S3_REFUSES = _WHOLE_FILE | {"the bucket decides who can read an object": IF_PRIVATE + MODE + READERS}
-_S3_IGNORES = {
-    "the holder of a presigned URL must not choose these": TAGS + MTIME + OC_MTIME + PLACEMENT,
-    "S3 clients hold no locks, so a locked file refuses the write": LOCK_TOKENS,
+_S3_REFUSES: dict[str, Options] = {
+    **_WHOLE_FILE,
+    "the bucket decides who can read an object": IF_PRIVATE + MODE + READERS,
+    "use x-amz-tagging and x-amz-meta-* instead": TAGS,
+    "an object gets the time of its upload": MTIME,
+    "the policy of its directory places an object": PLACEMENT,
 }
+_S3_IGNORES = _OWNCLOUD | {"S3 clients hold no locks, so a locked file refuses the write": LOCK_TOKENS}
 S3_OBJECT = WriteOptions(
     honors=DIGESTS + LENGTH, native=ETAGS + DATE + MD5 + TYPE + STORED, refuses=_S3_REFUSES, ignores=_S3_IGNORES
 )

@@ -15,8 +15,6 @@ import callfs
 MODULES = {"errno", "fcntl", "mmap", "os", "resource", "select", "signal", "socket", "stat", "termios", "time"}
 OPTIONAL = {
     "runtime/portable/windows_api.py: os.O_NOINHERIT",
-    "runtime/shared_memory.py: os.MFD_CLOEXEC",
-    "runtime/shared_memory.py: os.memfd_create",
 }
 """The uses that have a fallback, or that never run on Linux."""
 

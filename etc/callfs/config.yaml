@@ -77,7 +77,7 @@ auth:
   # An administrator and their API key, usually from CALLFS_ROOT_USER and CALLFS_ROOT_PASSWORD
   #root_user: null
   #root_password: null
-  # Legacy: the n-th key belongs to the user api-user-<n>
+  # The n-th key belongs to the user api-user-<n>
   #api_keys: []
   # Both secrets are required, need at least 16 characters, and must differ from all API keys. To rotate one, give a
   # list: the first entry is used and all are accepted. single_use_link_secret applies to all share links.
@@ -245,8 +245,6 @@ erasure:
   #automatic: false
   #min_file_size: 1MiB
   #shard_backend: localfs
-  # Has no effect
-  #shard_path: null
   # Parity shards that must be durable before an upload succeeds; defaults to half of them, rounded up
   #write_parity: null
   #chunk_size: 256KiB

@@ -50,12 +50,12 @@ def run(node, *arguments):
 @follows_advice("callfs.daemon.health", "correct the configuration", "move them elsewhere")
 @follows_advice("callfs.jobs.health.store", "--keep 7d")
 def test_the_configuration(start_daemon):
-    node = start_daemon({"erasure": {"shard_path": "/unused"}})
+    node = start_daemon({"erasure": {"data_shards": 7}})
     (node.root / "holiday.jpg").write_bytes(b"foreign")
     with following(node, "correct the configuration", "move them elsewhere", "--keep 7d"):
         run(node, "policy", "set", "/", "--keep", "7d")
         shutil.move(node.root / "holiday.jpg", node.folder)
-        node.write_config({"erasure": {"shard_path": None}})
+        node.write_config({"erasure": {"data_shards": 4}})
         node.restart()
 
 

@@ -21,7 +21,7 @@ from tests.support.waiting import eventually
 MIB = 1 << 20
 RESTRICTED = """
 import os, runpy, sys, threading
-for name in ("memfd_create", "MFD_CLOEXEC", "splice", "RWF_NOWAIT", "copy_file_range"):
+for name in ("splice", "RWF_NOWAIT", "copy_file_range"):
     vars(os).pop(name, None)
 start, allowed = threading.Thread.start, [int(sys.argv.pop(1))]
 def limited(thread):
@@ -44,7 +44,7 @@ def restricted(threads: int = 1000) -> list[str]:
 
 
 def test_restricted_python_and_no_more_threads(start_daemon: StartDaemon) -> None:
-    """Workers start without ``memfd_create``, and serve with their existing threads if they get no more."""
+    """Workers start without optional system calls, and serve with their threads if they get no more."""
     daemon = start_daemon({"server": {"workers": 2}}, launcher=restricted(), fresh=True)
 
     def transfer(number: int) -> None:

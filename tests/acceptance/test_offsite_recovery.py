@@ -20,7 +20,6 @@ from tests.support.advice import follows_advice
 from tests.support.daemon import Daemon, callfs, callfs_begun
 from tests.support.diskless import RecordedBucket
 from tests.support.postgres import shared_server
-from tests.support.releases import extract_release
 from tests.support.restic import Provider, create_repository, use_restic
 from tests.support.s3_api import s3_endpoint, s3_settings
 from tests.support.waiting import eventually
@@ -201,22 +200,6 @@ def test_a_takeover_during_an_upload_stops_the_expiry(site, provider, new_node):
     provider.refuses = take_over_first
     assert "another installation" in run("backup", site, site.node, "--keep=1", status=1)
     assert (len(ids(site)), ids(site)[0]) == (3, first)
-
-
-def test_release_0_5_neither_expires_nor_hides_its_successor(site, new_node, tmp_path):
-    released = {"environment": {"PYTHONPATH": str(extract_release(tmp_path, "0.5.0"))}}
-    with closing(Daemon(new_node().folder, {"auth": site.node.settings["auth"]}, **released).start()) as old:
-        run("backup", site, old, folder=tmp_path, **released)
-    new = new_node()
-    assert callfs("restore", "-c", str(new.config_path), str(old.folder / "backups")).returncode == 0
-    put(new.start(), "/moved", b"new")
-    run("backup", site, new)
-    successor = ids(site)[-1]
-    assert "Removed 1 older snapshot" in run("backup", site, old, "--keep=1", folder=tmp_path, **released)
-    stray, kept = ids(site)
-    assert kept == successor
-    assert f"sent them: {stray}" in run("restore", site, new_node(), "--to", tmp_path / "out")
-    assert (tmp_path / "out/moved").read_bytes() == b"new"
 
 
 @both_versions

@@ -106,11 +106,11 @@ def test_a_single_node_is_never_safe(start_daemon):
 
 
 def test_the_findings_are_those_of_doctor(start_daemon):
-    node = start_daemon({"server": {"min_free_bytes": "8192TiB"}, "erasure": {"shard_path": "/unused"}})
+    node = start_daemon({"server": {"min_free_bytes": "8192TiB"}, "erasure": {"data_shards": 7}})
     (node.root / "holiday.jpg").write_bytes(b"foreign")
     eventually(lambda: '"disk_full"' in command(node, "doctor", "--json").stdout)
     findings, printed = get(node, "/v1/status")["findings"], command(node, "doctor").stdout
-    assert ("erasure.shard_path" in printed, "holiday.jpg" in printed) == (True, True)
+    assert ("erasure.data_shards" in printed, "holiday.jpg" in printed) == (True, True)
     for code in ("disk_low", "configuration_warning", "foreign_files", "disk_full"):
         found = finding(findings, code)
         assert f"FINDING {found['subject']}: " in printed

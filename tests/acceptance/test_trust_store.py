@@ -17,7 +17,7 @@ from callfs.cli.connect import _tls_context
 from callfs.client.daemon import DaemonClient, DaemonFailure
 from callfs.config.schema import BackendConfig, Config, ServerConfig
 from callfs.daemon.tls.acme_order import _Trust
-from callfs.runtime import shared_memory, tls_client
+from callfs.runtime import tls_client
 from callfs.runtime.trust_store import bundle_file
 from tests.support.manual import ROOT
 from tests.support.receivers import HttpReceiver, MailReceiver, new_certificate
@@ -164,17 +164,9 @@ def test_a_file_with_one_private_ca_does_not_cut_off_public_services(tmp_path, m
     assert "ISRG Root" not in str(ssl.create_default_context(cafile=bundle_file()).get_ca_certs())
 
 
-def test_a_python_without_memfd_create(tmp_path, monkeypatch):
-    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "own.pem"))
-    monkeypatch.delattr(os, "memfd_create", raising=False)
-    with HttpReceiver(new_certificate(tmp_path / "own.pem")) as server:
-        assert requests.get(f"https://{server.address}", verify=bundle_file(), timeout=30).status_code == 200
-
-
 def test_no_space_for_the_bundle(tmp_path, monkeypatch):
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "own.pem"))
-    monkeypatch.delattr(os, "memfd_create", raising=False)
-    monkeypatch.setattr(shared_memory, "_unlinked_file", lambda *_: Path("/dev/full").write_bytes(b"x"))
+    monkeypatch.setattr("callfs.runtime.trust_store.shared_memory", lambda *_: Path("/dev/full").write_bytes(b"x"))
     with HttpReceiver(new_certificate(tmp_path / "own.pem")) as server:
         assert requests.get(f"https://{server.address}", verify=bundle_file(), timeout=30).status_code == 200
 

@@ -313,6 +313,8 @@ def test_ssh_key(page, node, admin):
     page.get_by_label("Public key").fill("ssh-")
     expect(page.get_by_role("alert")).to_have_count(0)
     choose(saved.encode("utf-16"))
+    expect(page.get_by_role("alert")).to_contain_text("save it as UTF-8")
+    choose(saved.encode("utf-8-sig"))
     expect(page.get_by_label("Public key")).to_have_value(saved)
     button(dialog(page), "Add").click()
     page.get_by_role("row").filter(has_text="Jörg").wait_for()

@@ -6,20 +6,20 @@ import platform
 import re
 import shutil
 import sqlite3
+import ssl
 import subprocess
 import sys
-from importlib.metadata import distributions
-from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
+from cryptography.hazmat.backends.openssl import backend
+from psycopg import pq
 
 import callfs
 from callfs.cli import main
 from callfs.cli.build_stamp import read_build
-from tests.test_packaging import SOURCE, locked_versions
+from tests.test_packaging import SOURCE
 
-BANNER = re.compile(rb"OpenSSL (\d+\.\d+\.\d+[a-z]*) +(?:FIPS +)?\d+ \w{3} 20\d\d")
 COMMIT_TIME = 1_700_000_000
 
 
@@ -49,17 +49,11 @@ def test_doctor_shows_it_even_for_a_broken_configuration(tmp_path):
     assert found["messages"] == run("version", "--verbose").output.splitlines()
 
 
-def test_every_copy_of_openssl_in_the_dependencies_is_shown_with_its_own_version():
-    shown = {Path(each["file"]): each["version"] for each in report()["libraries"] if each["name"] == "OpenSSL"}
-    # The lowest versions of the dependencies do not need every locked package.
-    installed = (each for name in locked_versions() for each in distributions(name=name))
-    files = (each for package in installed for each in package.files if ".so" in each.suffixes)
-    found = {}
-    for path in {*shown, *(each.locate().resolve() for each in files)}:
-        if banner := BANNER.search(path.read_bytes()):
-            found[path] = banner[1].decode()
-    assert shown == found
-    assert len(shown) >= 3
+def test_each_library_reports_its_own_version():
+    shown = {(each["name"], each["used_by"]): each["version"] for each in report()["libraries"]}
+    assert shown["OpenSSL", "Python"] == ssl.OPENSSL_VERSION.split()[1]
+    assert shown["OpenSSL", "cryptography"] == backend.openssl_version_text().split()[1]
+    assert shown["libpq", "psycopg"].startswith(f"{pq.version() // 10_000}.")
 
 
 def test_a_broken_library_hides_no_other():

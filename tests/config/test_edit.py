@@ -5,7 +5,6 @@ import json
 import pytest
 
 from callfs.config.edit import CannotEdit, with_value
-from callfs.config.encodings import encode_like
 from callfs.config.parsers import parse_yaml
 
 KEYS = {"alice": ["new", "old"], "b@c.d": "key", "017": "key"}
@@ -92,11 +91,6 @@ def test_what_only_people_can_change() -> None:
 )
 def test_layouts(text, value, expected):
     assert with_value(text, False, "s", "k", value) == expected
-
-
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"])
-def test_the_encoding_is_kept(encoding):
-    assert encode_like("\ufeffold".encode(encoding), "né") == "\ufeffné".encode(encoding)
 
 
 def test_json() -> None:

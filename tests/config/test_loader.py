@@ -243,7 +243,7 @@ class TestFileReferences:
             (None, "no such file"),
             (b"", "it is empty"),
             (b"\n", "it is empty"),
-            (b"\xff\xff", "it isn't UTF-8 (line 1)"),
+            (b"\xff\xff", "it isn't UTF-8 (line 1); save it as UTF-8"),
         ],
     )
     def test_unusable(self, folder: Folder, content: bytes | None, reason: str) -> None:
@@ -279,13 +279,6 @@ class TestPaths:
         loaded = folder.load("backend: {localfs_root_path: ~/data}")
         assert loaded.config.backend.localfs_root_path == Path("/home/alice/data")
         assert "$HOME" in folder.problem("backend: {localfs_root_path: $HOME/data}")
-
-    @pytest.mark.parametrize("name", ["~", "$HOME"])
-    def test_a_folder_of_such_a_name(self, folder: Folder, name: str) -> None:
-        """What an earlier version has stored in a folder that is really called so isn't looked for elsewhere."""
-        (folder.path / name / "raft").mkdir(parents=True)
-        loaded = folder.load(f"raft: {{data_dir: {name}/raft}}")
-        assert loaded.config.raft.data_dir == folder.path / name / "raft"
 
     def test_relative_to_the_working_directory(self, folder: Folder) -> None:
         """Relative paths of the environment, and among the defaults, count from the working directory."""

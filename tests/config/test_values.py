@@ -389,12 +389,6 @@ class TestDerived:
         config = folder.load("backend: {s3_bucket_name: b, s3_cache_path: /c, s3_cache_size: 1GiB}").config
         assert [key for key in shared_settings(config) if "s3_" in key] == ["backend.s3_bucket_name"]
 
-    def test_shard_path(self, folder: Folder) -> None:
-        """The obsolete setting is accepted with a warning."""
-        loaded = folder.load("erasure: {shard_path: /s}")
-        assert loaded.config.erasure.shard_path == Path("/s")
-        assert any(warning.startswith("erasure.shard_path: has no effect") for warning in loaded.warnings)
-
     @pytest.mark.parametrize(
         ("configured", "m", "parity"), [(None, 2, 1), (None, 3, 2), (None, 1, 1), (2, 4, 2), (5, 3, 3)]
     )

@@ -59,7 +59,10 @@ class TestYaml:
     def test_not_utf8(self, folder: Folder) -> None:
         """Bytes that are no UTF-8 are refused with their line."""
         folder.write("config.yaml", b"log:\n  level: inf\xf6\n")
-        assert folder.problem() == "the configuration can't be read: it isn't UTF-8 (line 2) (/config.yaml)"
+        assert (
+            folder.problem()
+            == "the configuration can't be read: it isn't UTF-8 (line 2); save it as UTF-8 (/config.yaml)"
+        )
 
     def test_byte_order_mark(self, folder: Folder) -> None:
         """A byte order mark is no part of the first key."""
@@ -205,11 +208,6 @@ class TestAsPeopleSaveIt:
         """Editors on Windows write other encodings and line ends."""
         folder.write("config.yaml", f"log:{line_end}  level: debug{line_end}".encode(encoding))
         assert folder.load().config.log.level == "debug"
-
-    def test_utf_16_without_a_mark(self, folder: Folder) -> None:
-        """What can't be told for certain isn't guessed."""
-        folder.write("config.yaml", "log: {}".encode("utf-16-le"))
-        assert "UTF-16 without a byte order mark: save it as UTF-8" in folder.problem()
 
     @pytest.mark.parametrize("text", ["log:\n\u00a0 level: debug\n", "log:\n  level:\u00a0debug\n"])
     def test_blanks_from_a_web_page(self, folder: Folder, text: str) -> None:

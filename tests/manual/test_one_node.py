@@ -122,7 +122,7 @@ def test_monitoring(server):
 def test_troubleshooting(server):
     server.client().stored("/file")
     assert "FINDING" not in server.run(block("troubleshooting", "callfs doctor"))
-    assert "OpenSSL (psycopg)" in server.run(block("security", "callfs version"))
+    assert "libpq (psycopg)" in server.run(block("security", "callfs version"))
     status = block("monitoring", "callfs status\n")
     assert "another disk" in server.run(f"! {status.strip()}"), "the test machine has only one"
     assert "/file" in server.run(fill(block("troubleshooting", "metadata find"), blob=blob_id(server, "/file")))

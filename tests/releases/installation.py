@@ -106,7 +106,7 @@ def adopt_laptop(laptop):
         state = State(database, lambda: None)
         inode = (laptop / DATABASE).stat().st_ino
         state.settings.put("identity", str(inode))
-        state.settings.put(f"birth of {inode}", None)
+        state.settings.put("birth", None)
         for path, entry in list(state.base.items()):
             if entry.identity and (status := disk.status(path)):
                 state.base.put(path, entry._replace(identity=disk.identify(path, status)))

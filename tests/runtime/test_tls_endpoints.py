@@ -1,4 +1,4 @@
-"""The TLS client, on real sockets against Twisted's TLS layer, which older nodes use for Raft."""
+"""The TLS client, on real sockets against Twisted's TLS layer."""
 
 import os
 import socket

@@ -68,7 +68,7 @@ def post(body, principal=ADMIN):
     return made_request("POST", principal=principal, captured={"name": "bob"}, body=MemoryBody(body))
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_a_struct_is_sent_as_json(encoding):
     response = call(Orders().add, post('{"count": 2}'.encode(encoding)))
     assert (response.status, json.loads(response.body)) == (201, {"count": 2})

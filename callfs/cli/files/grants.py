@@ -229,7 +229,7 @@ def access(path: str | None, user: str | None, as_json: bool) -> None:
         if path is None:
             _print_shared(client.shared(user=user), as_json)
             if user is not None or not as_json:  # a program that lists its own directories goes on to use them
-                _print_trash(client.trash_access("/", user or client.me().user), as_json)
+                _print_trash(client.trash_access("/", user=user or client.me().user), as_json)
             return
         in_trash = client.trash_access(remote.path)
         try:
@@ -307,8 +307,6 @@ def _print_access(found: Access) -> None:
         why = f"{link.kind} link to {link.path} from {link.created_by}, until {local_time(link.expires_at)}"
         level = "append" if link.kind == "upload" else "read"
         rows.append(("link holders", level, why + (", with a password" if link.has_password else "")))
-    if found.links is None:
-        rows.append(("link holders", "unknown", "the server is too old to report links"))
     rows += [("token holders", key.level, f"signing key {key.id} of {key.user}") for key in found.signing_keys]
     rows.append(("other users", found.others_level, private or "not private; excludes restricted users"))
     click.echo("\n".join(table(("WHO", "LEVEL", "WHY"), rows)))

@@ -21,12 +21,12 @@ from callfs.client.base import json_request
 from callfs.client.connections import Request
 from callfs.config.addresses import tcp_address
 from callfs.config.edit import CannotEdit, with_value
-from callfs.config.encodings import encode_like, to_utf8
 from callfs.config.loader import LoadedConfig, load
 from callfs.config.rules import has_peers
 from callfs.config.schema import Config
 from callfs.config.secret import Secret
 from callfs.config.sources import ConfigurationError
+from callfs.migrations.config import convert_encoding
 from callfs.offline.lineage import restore_record, trial_record
 from callfs.offline.reporting import CommandFailed
 from callfs.runtime.quantities import seconds_from_text
@@ -145,14 +145,17 @@ class Installation:
         """Return the content of the file with some settings changed."""
         if not settings:
             return self.content
-        text, is_json = to_utf8(self.content).decode(), self.config_file.suffix.lower() == ".json"
+        text, is_json = (
+            convert_encoding(self.content).decode("utf-8-sig"),
+            self.config_file.suffix.lower() == ".json",
+        )
         try:
             for key, value in settings.items():
                 section, _, name = key.partition(".")
                 text = with_value(text, is_json, section, name, json.loads(json.dumps(value, default=_revealed)))
         except CannotEdit as error:
             raise CommandFailed(f"{error}; remove it from {self.config_file}") from None
-        return encode_like(self.content, text)
+        return text.encode()
 
 
 def _revealed(value: object) -> str:

@@ -12,8 +12,8 @@ from urllib.parse import urlsplit
 from callfs.cli.connect import administrator_connections
 from callfs.client.connections import Request
 from callfs.config.addresses import HostPort, default_base_url
-from callfs.config.encodings import to_utf8
 from callfs.config.schema import Config
+from callfs.migrations.config import convert_encoding
 
 VERIFIABLE_KEYS = frozenset({"auth.restrict_new_users", "server.cert_file", "server.key_file"})
 """The reloadable settings whose effect :func:`is_in_effect` can see."""
@@ -34,7 +34,7 @@ def _address_of(url: str) -> HostPort:
 
 def read_certificates(path: Path) -> list[bytes]:
     """Return the certificates in a PEM file, without any key that it also contains."""
-    return _CERTIFICATE.findall(to_utf8(path.read_bytes()))
+    return _CERTIFICATE.findall(convert_encoding(path.read_bytes()))
 
 
 def is_in_effect(config: Config) -> bool:

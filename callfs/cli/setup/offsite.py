@@ -16,7 +16,6 @@ import click
 from callfs.cli.setup import checks
 from callfs.cli.setup.backups import receiving
 from callfs.cli.setup.checks import WrongAnswer
-from callfs.config.encodings import UnknownEncoding, to_utf8
 from callfs.config.schema import Config
 from callfs.encryption.keys import Keyring
 from callfs.jobs.health.offsite import read_record, record_path
@@ -162,9 +161,9 @@ def _with_password(variables: dict[str, str]) -> dict[str, str]:
     """Replace a password file with its content, because the service may be unable to read it."""
     if path := variables.pop(PASSWORD_FILE, None):
         try:
-            variables[PASSWORD] = to_utf8(Path(path).read_bytes()).decode().strip()
-        except OSError, UnicodeError, UnknownEncoding:
-            raise WrongAnswer(f"{path}, which {PASSWORD_FILE} names, is not a readable text file") from None
+            variables[PASSWORD] = Path(path).read_text("utf-8-sig").strip()
+        except OSError, UnicodeError:
+            raise WrongAnswer(f"{path}, which {PASSWORD_FILE} names, is unreadable or is not UTF-8 text") from None
     return variables
 
 

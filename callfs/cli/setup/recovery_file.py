@@ -1,5 +1,6 @@
 """The recovery file, which the owner keeps away from the server. See :mod:`callfs.offline.saved_settings`."""
 
+import json
 import secrets
 from contextlib import suppress
 from pathlib import Path
@@ -10,7 +11,6 @@ from callfs.cli.setup.backups import present_store
 from callfs.cli.setup.checks import WrongAnswer
 from callfs.cli.setup.encryption import check_safe_place, write_new
 from callfs.cli.setup.installation import Installation
-from callfs.config.encodings import UnknownEncoding, to_utf8
 from callfs.encryption.keys import Key
 from callfs.offline.saved_settings import (
     RECOVERY_KEY_BYTES,
@@ -51,8 +51,8 @@ def read(path: Path) -> RecoveryFile:
         content = path.expanduser().read_bytes()
     except OSError as error:
         raise WrongAnswer(f"cannot read the recovery file {path}: {error.strerror}") from None
-    with suppress(ValueError, UnknownEncoding, msgspec.DecodeError):
-        found = msgspec.json.decode(to_utf8(content), type=RecoveryFile)
+    with suppress(ValueError, RecursionError, msgspec.ValidationError):
+        found = msgspec.convert(json.loads(content), RecoveryFile)
         if found.key.fingerprint == found.fingerprint:
             return found
     raise WrongAnswer(f"{path} is damaged or is not a recovery file; for an encryption key, use --saved-copy")

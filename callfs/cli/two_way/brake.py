@@ -79,9 +79,6 @@ class Brake:
         self._incoming: list[Operation] = []
         """The operations of a mass change from the server that do not fit on the disk."""
         self._expire()
-        if "established" not in state.settings and not state.sent:  # 0.6.0 has only counted
-            for path in self._counted("remote"):
-                state.sent.put(path, Sent(state.remote.get(path, NO_REMOTE).digest, seconds()))
 
     def _expire(self) -> None:
         state, now = self._state, self._seconds()

@@ -89,8 +89,7 @@ class SyncDirectory:
                 raise halts.other_root(self.root, known or "/")
             # A copy has other inodes. So has a restored backup, even at the same path.
             identity = "" if is_in_memory else str(os.stat(self._database).st_ino)
-            key = f"birth of {identity}"  # 0.6.0 changes only the inode
-            is_reused = bool(birth) and state.settings.get(key, birth) != birth
+            is_reused = bool(birth) and state.settings.get("birth", birth) != birth
             if is_reused or state.settings.get("identity", identity) != identity:
                 if not self._starts_anew:
                     raise halts.state_copied(self.root)
@@ -100,7 +99,7 @@ class SyncDirectory:
             state.settings.put("root", remote_root)
             state.settings.put("identity", identity)
             if birth:
-                state.settings.put(key, birth)
+                state.settings.put("birth", birth)
             if not is_read_only:
                 if is_first:
                     state.commit()

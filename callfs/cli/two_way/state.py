@@ -8,7 +8,7 @@ After an exception the tables may be ahead of the database, so the next pass mus
 import sqlite3
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from typing import Any, NamedTuple, Protocol, cast
 
 from callfs.cli.two_way import halts
@@ -20,9 +20,8 @@ from callfs.cli.two_way.planning.values import (
     Operation,
     RemoteEntry,
     Trees,
-    is_file,
-    weak_identity,
 )
+from callfs.migrations.sync_state import VERSION, convert, version_of
 
 
 class Sent(NamedTuple):
@@ -51,7 +50,6 @@ class Trashed(NamedTuple):
 
 
 _FEW_PATHS = 1000
-_VERSION = 1
 _ROW_TYPES: dict[str, Any] = {
     "base": BaseEntry,
     "local": LocalEntry,
@@ -61,11 +59,6 @@ _ROW_TYPES: dict[str, Any] = {
     "trashed": Trashed,
 }
 """The tables with several columns. Their field names are stored."""
-_ADDED_COLUMNS = {"base": ("identity", "ctime"), "local": ("identity",), "pending": ("identity",)}
-"""
-The columns that version 0.6.0 lacks. That version can still use the database, because it replaces whole rows: it
-clears these columns wherever it would make their values wrong.
-"""
 
 
 class Table[V](dict[str, V]):
@@ -131,8 +124,8 @@ class State:
     The tables of one sync. Unless stated otherwise, their keys are paths.
 
     :param flush: makes the local changes durable that the base is about to describe.
-    :ivar settings: by name: ``root``, ``identity``, ``url``, ``user``, ``cursor``, ``server_time``, and
-        those of :mod:`callfs.cli.two_way.brake`.
+    :ivar settings: by name: ``root``, ``identity``, ``birth``, ``url``, ``user``, ``cursor``, ``server_time``,
+        and those of :mod:`callfs.cli.two_way.brake`.
     :ivar local: the result of the last scan, which saves hashing.
     :ivar remote: the server's tree as of the cursor, except at ``stale`` paths.
     :ivar stale: the paths that the feed has named since they were fetched, and whether that includes descendants.
@@ -183,15 +176,6 @@ class State:
         self.unsent: Table[bool] = self._load("unsent")
         self.trashed: Table[Trashed] = self._load("trashed")
         self.trees: Trees = _TrackedTrees(self.base, self.local, self.remote)
-        self._identify_old_files()
-
-    def _identify_old_files(self) -> None:
-        """Identify the files that version 0.6.0 has scanned, so that a rename since then needs no transfer."""
-        for path, file in self.local.items():
-            if file.identity or not is_file(file.digest):
-                continue
-            if (entry := self.base.get(path)) and entry.digest == file.digest and not entry.identity:
-                self.base.put(path, entry._replace(identity=weak_identity(file)))
 
     def _load(self, name: str) -> Table[Any]:
         table = self._tables[name] = Table(self._store.load(name))
@@ -227,18 +211,18 @@ class Database:
         self._digests: dict[bytes, bytes] = {}
         with self._errors():
             self._connection = sqlite3.connect(path, isolation_level=None, timeout=30)
-            if self._connection.execute("PRAGMA user_version").fetchone()[0] > _VERSION:
-                raise halts.state_unreadable(path, "was written by a newer version of callfs; upgrade this one")
+            if (version := version_of(self._connection)) > VERSION:
+                raise halts.state_unreadable(path, "has a layout that this callfs does not know; upgrade it")
+            if not is_read_only:
+                self._connection.executescript("PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL")
+            elif version < VERSION:  # only a copy may be converted
+                with closing(self._connection) as file:
+                    self._connection = sqlite3.connect(":memory:", isolation_level=None)
+                    file.backup(self._connection)
+            convert(self._connection)
             if is_read_only:
                 self._connection.execute("BEGIN")
-            else:
-                self._connection.executescript("PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL")
             self._existing = {name for (name,) in self._connection.execute("SELECT name FROM sqlite_master")}
-            self._outdated = {
-                table
-                for table in self._existing & _ADDED_COLUMNS.keys()
-                if all(row[1] != "identity" for row in self._connection.execute(f"PRAGMA table_info({table})"))
-            }
 
     def load(self, table: str) -> Iterator[tuple[str, Any]]:
         """See :meth:`Store.load`."""
@@ -246,8 +230,6 @@ class Database:
             return
         row_type = _ROW_TYPES.get(table)
         columns = _columns(table)
-        for name in _ADDED_COLUMNS.get(table, ()):
-            columns = columns.replace(f'"{name}"', "0" if table in self._outdated else f"ifnull({name}, 0)")
         with self._errors():
             for key, first, *others in self._connection.execute(f"SELECT key, {columns} FROM {table}"):
                 if row_type is Operation:
@@ -268,11 +250,7 @@ class Database:
             for name, table in tables.items():
                 columns = _columns(name)
                 if name not in self._existing:
-                    connection.execute(f"PRAGMA user_version = {_VERSION}")
                     connection.execute(f"CREATE TABLE {name} (key TEXT PRIMARY KEY, {columns}) WITHOUT ROWID")
-                elif name in self._outdated:
-                    for column in _ADDED_COLUMNS[name]:
-                        connection.execute(f"ALTER TABLE {name} ADD COLUMN {column}")
                 keys = sorted(table.changed)
                 connection.executemany(
                     f"DELETE FROM {name} WHERE key = ?", ((key,) for key in keys if key not in table)
@@ -286,7 +264,6 @@ class Database:
                     ),
                 )
         self._existing.update(tables)
-        self._outdated.difference_update(tables)
 
     def close(self) -> None:
         """Close the file."""

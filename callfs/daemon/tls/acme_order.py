@@ -25,6 +25,7 @@ from requests.adapters import HTTPAdapter
 from callfs import __version__
 from callfs.config.schema import ServerConfig
 from callfs.jobs.health.acme import OrderFailed, Reason
+from callfs.migrations.logins import convert_ca_file
 from callfs.runtime.tls_client import client_context
 from callfs.runtime.trust_store import bundle_file
 
@@ -63,7 +64,8 @@ class _Trust(HTTPAdapter):
     """A transport that trusts the system's CAs and ``server.acme_ca_file``."""
 
     def __init__(self, server: ServerConfig) -> None:
-        self._context = client_context(None if server.acme_ca_file is None else str(server.acme_ca_file))
+        file = None if server.acme_ca_file is None else str(server.acme_ca_file)
+        self._context = client_context(file, ca_text=None if file is None else convert_ca_file(file))
         super().__init__()
 
     def init_poolmanager(self, *args: Any, **kwargs: Any) -> None:

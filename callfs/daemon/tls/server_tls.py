@@ -1,5 +1,6 @@
 """Loading of the server certificate and key, and creation of the TLS state for each connection."""
 
+import codecs
 import re
 import stat
 from collections.abc import Sequence
@@ -13,8 +14,8 @@ from OpenSSL import SSL
 from twisted.internet.interfaces import IOpenSSLServerConnectionCreator
 from zope.interface import implementer
 
-from callfs.config.encodings import UnknownEncoding, to_utf8
 from callfs.errors import StartupError
+from callfs.migrations.config import convert_encoding
 from callfs.runtime.tls_records import encrypt_whole_buffers
 from callfs.web.server.http.tls_negotiator import HTTP_1
 
@@ -97,9 +98,7 @@ def _enabled_ciphers(tls_1_2: bytes | None = None) -> list[str]:
 
 def _read(path: Path, setting: str) -> bytes:
     try:
-        return to_utf8(path.read_bytes())
-    except UnknownEncoding as error:
-        raise UnusableCertificate(f"{setting} can't be read: {path}: {error}") from error
+        return convert_encoding(path.read_bytes()).removeprefix(codecs.BOM_UTF8)
     except OSError as error:
         raise UnusableCertificate(f"{setting} can't be read: {path}: {error.strerror}") from error
 

@@ -48,7 +48,7 @@ class VerificationSchedule:
             runs > 1
             and position is not None
             and self._previous is not None
-            and backups[self._previous].sequence > 0  # older versions did not verify what they copied
+            and backups[self._previous].sequence > 0  # the blobs of an unnumbered backup were never verified
             and not self._is_marked()
             and _can_link(self._previous / MANIFEST, self._unfinished / "link")
         )

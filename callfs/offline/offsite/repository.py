@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from callfs.config.encodings import UnknownEncoding, to_utf8
+from callfs.migrations.config import convert_encoding
 from callfs.offline.reporting import CommandFailed
 from callfs.runtime.file_status import is_file
 
@@ -93,10 +93,10 @@ def read_variables(path: Path) -> dict[str, str]:
             data = file.read(_MAX_BYTES + 1)
         if len(data) > _MAX_BYTES:
             raise CommandFailed(f"{path} is larger than 64 KiB, so it is not a list of restic's variables")
-        text = to_utf8(data).decode()
+        text = convert_encoding(data).decode("utf-8-sig")
     except OSError as error:
         raise CommandFailed(f"cannot read {path}: {error.strerror}") from None
-    except UnicodeError, UnknownEncoding:
+    except UnicodeError:
         raise CommandFailed(f"{path} is not UTF-8 text") from None
     variables = {}
     for number, line in enumerate(map(str.strip, re.split(r"\r\n?|\n", text)), 1):

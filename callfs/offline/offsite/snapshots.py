@@ -5,17 +5,16 @@ A snapshot holds the content of one backup's directory, and its tags repeat a pa
 ordered by their claims and then by their numbers, so that neither a wrong clock nor a new backup disk changes their
 order. Snapshots without these tags are ignored.
 
-Every snapshot has the tags ``callfs``, ``store``, ``node``, ``at`` in microseconds, and ``sequence``. A diverged
-store writes ``diverged-sequence`` in place of the last, so that older versions ignore its snapshots. Optional tags
+Every snapshot has the tags ``callfs``, ``store``, ``node``, ``at`` in microseconds, and ``sequence``. Optional tags
 are ``includes-s3``, ``incomplete``, ``gap``, and the rotation's rules ``daily``, ``weekly`` and ``monthly``.
 :mod:`callfs.offline.offsite.line_tags` has those of the line and the position.
 
 The tag ``term`` is the sequence number at which the sender took over, or 0. Above 0, the tag ``node`` ends in
-``@<term>``, ``installation`` names the sender, and ``replaces`` lists its predecessors. A snapshot with ``term`` is
+``@<term>``, ``installation`` names the sender, and ``replaces`` lists its predecessors. A snapshot is
 numbered after the earlier ones of both its node and the cluster.
 
-A *stray* is a snapshot that a replaced installation sent after the takeover without knowing of it, as version 0.5.0
-does. The owner's rules do not count it.
+A *stray* is a snapshot that a replaced installation sent after the takeover without knowing of it. The owner's
+rules do not count it.
 """
 
 import json
@@ -26,6 +25,7 @@ from urllib.parse import quote, unquote
 
 from msgspec.structs import asdict, replace
 
+from callfs.migrations.backups import NUMBERED_APART, convert_tags
 from callfs.offline.backup.retention import select_kept
 from callfs.offline.choice import comparable, passed_over, refusal
 from callfs.offline.claims import Claim, installations_in
@@ -40,7 +40,6 @@ from callfs.storage.findings import time_text
 TAG = "callfs"
 _S3_TAG, _INCOMPLETE_TAG = "includes-s3", "incomplete"
 _GAP_TAG = "gap"
-_DIVERGED_SEQUENCE = "diverged-sequence"
 
 
 class Snapshot(NamedTuple):
@@ -50,14 +49,14 @@ class Snapshot(NamedTuple):
     :param about: the fields of the manifest that its tags have.
     :param is_complete: whether the backup lacked nothing.
     :param has_gap: whether it omits content on other nodes or, unless its owner chose that, in S3.
-    :param is_legacy: whether version 0.5.0 sent it, which numbers the snapshots of nodes and clusters separately.
+    :param is_numbered_apart: whether its number counts only the snapshots of its own node or cluster.
     """
 
     id: str
     about: About
     is_complete: bool = True
     has_gap: bool = False
-    is_legacy: bool = False
+    is_numbered_apart: bool = False
 
     @property
     def claim(self) -> Claim:
@@ -76,13 +75,10 @@ class Snapshot(NamedTuple):
 def tags_for(snapshot: Snapshot) -> list[str]:
     """Return the tags of a snapshot."""
     about, claim = snapshot.about, snapshot.claim
-    # Releases before 0.7.0 ignore a snapshot without "sequence", so they neither restore nor expire a diverged one.
-    sequence = _DIVERGED_SEQUENCE if is_diverged(about) else "sequence"
-    fields = {"store": about.store_id, "node": about.instance_id, sequence: about.sequence, "at": about.at}
+    fields = {"store": about.store_id, "node": about.instance_id, "sequence": about.sequence, "at": about.at}
     fields |= {name: count for name, count in asdict(about.periods).items() if count}
     fields["term"] = claim.term
     if claim.term:
-        # Version 0.5.0 expires all snapshots that have its own store and node.
         fields["node"] = f"{about.instance_id}@{claim.term}"
         fields["replaces"] = ".".join(sorted(claim.replaces))
     if claim.term or claim.installation != ORIGINAL:
@@ -106,15 +102,16 @@ def parse_snapshots(listing: str) -> list[Snapshot]:
         tags = {name: unquote(value) for name, _, value in (tag.partition("=") for tag in each.get("tags") or ())}
         if TAG not in tags:
             continue
+        tags = convert_tags(tags)
         with suppress(KeyError, ValueError):
             replaces = frozenset(filter(None, tags.get("replaces", "").split(".")))
-            claim = Claim(int(tags.get("term", 0)), tags.get("installation", ORIGINAL), replaces)
+            claim = Claim(int(tags["term"]), tags.get("installation", ORIGINAL), replaces)
             line, position = line_tags.parse(each["tags"])
             about = About(
                 instance_id=tags["node"].rpartition("@")[0] if claim.term else tags["node"],
                 store_id=tags["store"],
                 at=int(tags["at"]),
-                sequence=int(tags.get(_DIVERGED_SEQUENCE) or tags["sequence"]),
+                sequence=int(tags["sequence"]),
                 includes_s3=_S3_TAG in tags,
                 periods=Periods(*(int(tags.get(name, 0)) for name in Periods.__struct_fields__)),
                 position=position,
@@ -122,7 +119,7 @@ def parse_snapshots(listing: str) -> list[Snapshot]:
                 line=line,
             )
             found.append(
-                Snapshot(each["id"], about, _INCOMPLETE_TAG not in tags, _GAP_TAG in tags, "term" not in tags)
+                Snapshot(each["id"], about, _INCOMPLETE_TAG not in tags, _GAP_TAG in tags, NUMBERED_APART in tags)
             )
     return sorted(found, key=lambda each: each.position)
 
@@ -220,7 +217,7 @@ def select_expired(
 def _continuation(last: Snapshot, own: list[Snapshot], continued: str | None) -> list[Snapshot]:
     """Return the own snapshots that have replaced another series, or none if its job may still be running."""
     if last.about.instance_id == continued:
-        return [each for each in own if not each.is_legacy and each.position > last.position]
+        return [each for each in own if not each.is_numbered_apart and each.position > last.position]
     return [each for each in own if each.claim > last.claim]
 
 
@@ -292,7 +289,7 @@ def _choice_warnings(chosen: Snapshot, snapshots: Sequence[Snapshot]) -> Iterato
     """Yield the snapshots that a restore passes over, although they may have more."""
     of_store = _of_store(chosen.about, snapshots)
     strays = _strays(of_store)
-    # Version 0.5.0 starts again at number 1 if all its snapshots have expired. Only their dates show those.
+    # The numbers of snapshots without a line can start again at 1, so only their dates show that they are later.
     later = [
         each
         for each in of_store
@@ -314,7 +311,7 @@ def _supersedes(one: Snapshot, other: Snapshot) -> bool:
     return (
         one.about.store_id == other.about.store_id
         and CLUSTER in (one.about.instance_id, other.about.instance_id)
-        and not one.is_legacy
+        and not one.is_numbered_apart
         and one.about.sequence > other.about.sequence
     )
 

@@ -90,7 +90,7 @@ class RestoreTarget:
             return None
 
     def mark_encrypted(self, fingerprints: Fingerprints) -> None:
-        """Record the keys of the blobs to restore. Older versions refuse the directory before it gets any."""
+        """Record the keys of the blobs to restore, before the directory gets any."""
         if fingerprints:
             self._identity = self._identity.with_keys(fingerprints)
             if not self.is_new:

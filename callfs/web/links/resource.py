@@ -10,7 +10,6 @@ from klein import Klein
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from callfs import paths
-from callfs.config.encodings import UnknownEncoding, to_utf8
 from callfs.errors import BadRequest, NotAFile, PayloadTooLarge
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.links.passwords import MAX_PASSWORD_LENGTH
@@ -296,10 +295,9 @@ async def _read_options(request: Request) -> LinkOrder:
     except PayloadTooLarge:
         raise too_large from None
     # Log the path even if another field is refused. Any of these errors is raised again below.
-    with suppress(BadRequest, UnknownEncoding, UnicodeDecodeError, msgspec.DecodeError, RecursionError):
-        request.audit.path = paths.canonical(msgspec.json.decode(to_utf8(body), type=_Path).path)
+    with suppress(BadRequest, UnicodeDecodeError, msgspec.DecodeError, RecursionError):
+        request.audit.path = paths.canonical(msgspec.json.decode(body.decode("utf-8-sig"), type=_Path).path)
     options = decode(body, LinkOrder)
-    body = to_utf8(body)
-    if len(body) - len(msgspec.json.decode(body, type=_RawPath).path) > MAX_BODY_BYTES:
+    if len(body) - len(msgspec.json.decode(body.decode("utf-8-sig"), type=_RawPath).path) > MAX_BODY_BYTES:
         raise too_large
     return options

@@ -10,7 +10,6 @@ from dataclasses import dataclass, field
 from xml.parsers import expat  # nosec B407
 from xml.sax.saxutils import escape, quoteattr  # nosec B406
 
-from callfs.config.encodings import UnknownEncoding, to_utf8
 from callfs.errors import BadRequest
 
 MAX_XML_BYTES = 1024 * 1024
@@ -90,8 +89,8 @@ class _LimitChecker:
         if self._text_lengths[-1] > self._max_text:
             raise BadRequest(f"the XML has a value of more than {self._max_text} characters")
 
-    def scan(self, data: bytes, encoding: str | None) -> None:
-        scanner = expat.ParserCreate(encoding)
+    def scan(self, data: bytes) -> None:
+        scanner = expat.ParserCreate()
         scanner.buffer_text = True
         scanner.StartElementHandler = self.start
         scanner.EndElementHandler = self.end
@@ -140,17 +139,14 @@ def parse(data: bytes, max_elements: int = MAX_ELEMENTS, max_text: int = MAX_XML
     """
     builder = _TreeBuilder()
     try:
-        converted = to_utf8(data)
-        # Editors don't update the declaration when they save a file in another encoding.
-        encoding = None if converted == data else "utf-8"
-        _LimitChecker(max_elements, max_text).scan(converted, encoding)
-        parser = expat.ParserCreate(encoding, _SEPARATOR)
+        _LimitChecker(max_elements, max_text).scan(data)
+        parser = expat.ParserCreate(namespace_separator=_SEPARATOR)
         parser.buffer_text = True
         parser.StartElementHandler = builder.start
         parser.EndElementHandler = builder.end
         parser.CharacterDataHandler = builder.text
-        parser.Parse(converted, True)
-    except (expat.ExpatError, UnknownEncoding) as error:
+        parser.Parse(data, True)
+    except expat.ExpatError as error:
         raise BadRequest(f"the body isn't XML: {error}") from None
     except LookupError, ValueError:
         raise BadRequest("the body isn't XML: unknown encoding") from None

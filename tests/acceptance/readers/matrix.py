@@ -6,11 +6,8 @@ The server comes from the directory ``SERVER_CODE``, and the clients from the ``
 """
 
 import json
-import sys
-import tempfile
 from contextlib import ExitStack, closing, contextmanager
 from itertools import count, product
-from pathlib import Path
 from typing import NamedTuple
 
 from callfs.client import ApiError, Client
@@ -160,17 +157,3 @@ def _cell(before, after, notice):
         return f"!{state}"
     assert all(each.is_directory or each.size == len(CONTENT) for each in after), "the success is not true"
     return state + "P" * ("is private" in notice) + "S" * ("has the readers" in notice)
-
-
-def main(server_code, policy, *names):
-    with (
-        tempfile.TemporaryDirectory() as folder,
-        running_team(Path(folder), fresh=True, environment={"PYTHONPATH": server_code}) as team,
-    ):
-        if policy != "modes":
-            team.set_sharing(policy)
-        sys.stdout.write("\n\n".join(map(team.table, names or FRONT_ENDS)) + "\n")
-
-
-if __name__ == "__main__":
-    main(*sys.argv[1:])

@@ -133,6 +133,30 @@ def test_the_tags_of_format_6_keep_their_meaning():
     assert (found, found.claim.replaces) == (Snapshot("id", about, has_gap=True), {"a1", "b2"})
 
 
+def tagged(**snapshots):
+    listing = [{"id": name, "tags": ["callfs", "store=own", *tags.split()]} for name, tags in snapshots.items()]
+    return parse_snapshots(json.dumps(listing))
+
+
+def test_a_diverged_snapshot_of_format_7_keeps_its_number():
+    (found,) = tagged(id="node=a diverged-sequence=7 at=5 term=0 line=3.2.0.0 diverged checksum=")
+    assert (found.about.sequence, found.about.line.is_diverged) == (7, True)
+    assert {"sequence=7", "diverged"} <= set(tags_for(found))
+
+
+def test_the_numbers_of_format_5_do_not_compare_a_node_with_its_cluster():
+    node = "node=a sequence=1 at=5"
+    assert select_snapshot(tagged(node=node, cluster="node=* sequence=2 at=6 term=0"), None).id == "cluster"
+    with pytest.raises(CommandFailed, match="several servers"):
+        select_snapshot(tagged(node=node, cluster="node=* sequence=2 at=6"), None)
+
+
+def test_a_later_snapshot_of_format_5_does_not_hide_its_successor():
+    found = tagged(stray="node=a sequence=1 at=9", new="node=a@2 sequence=2 at=6 term=2 installation=c3")
+    assert select_snapshot(found, None, None, report := Warnings()).id == "new"
+    assert "sent them: stray" in report.text
+
+
 def test_only_the_own_series_expires():
     found = snapshots(
         replace(OWN, includes_s3=True), replace(OWN, store_id="x"), replace(OWN, instance_id="*"), OWN, OWN

@@ -163,8 +163,3 @@ def test_a_server_that_is_down_or_silent_gives_nothing(tmp_path, is_listening):
         environment = {"CALLFS_CLIENT_URL": f"http://127.0.0.1:{silent.getsockname()[1]}", "CALLFS_CLIENT_KEY": "k"}
         done = callfs(environment=environment | {"_CALLFS_COMPLETE": "line", "_CALLFS_LINE": "callfs ls /"})
     assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
-
-
-def test_the_scripts_of_earlier_releases_still_work():
-    asked = {"_CALLFS_COMPLETE": "bash_complete", "COMP_WORDS": "callfs res", "COMP_CWORD": "1"}
-    assert callfs(environment=asked).stdout == "plain,restore\n"

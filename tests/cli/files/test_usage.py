@@ -86,18 +86,18 @@ def test_get_of_a_parent_stays_in_the_target(run: Run, files: Client, folder: Pa
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "latin-1"])
 def test_secret_from_a_file(monkeypatch: pytest.MonkeyPatch, encoding: str) -> None:
-    """A key or password is read in any Unicode encoding, and the message for another one says what to use."""
+    """A key or password is read as UTF-8, and the message for another encoding says what to use."""
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO("s\xe9cret\r\n".encode(encoding))))
-    if encoding == "latin-1":
+    if not encoding.startswith("utf-8"):
         with pytest.raises(UsageFailure, match="save the file as UTF-8"):
             read_secret("API key")
     else:
         assert read_secret("API key") == "s\xe9cret"
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_several_secrets_from_an_open_pipe(monkeypatch, encoding):
-    secrets = ["first", "second€password", "a\u4e0ab"]  # in UTF-16, the last one contains the byte of a newline
+    secrets = ["first", "second€password", "a\u4e0ab"]
     reading, writing = os.pipe()
     with open(reading) as stdin, open(writing, "wb", buffering=0) as pipe:
         monkeypatch.setattr(sys, "stdin", stdin)

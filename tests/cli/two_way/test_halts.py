@@ -58,8 +58,8 @@ def test_an_incomplete_copy(laptop, remote, synced, choice):
 def test_a_restored_state_that_has_got_the_same_inode(laptop, remote, synced):
     database = laptop / ".callfs-sync/state.db"
     with closing(sqlite3.connect(database)) as connection, connection:
-        query = "UPDATE settings SET value = 'another' WHERE key = ?"
-        assert connection.execute(query, (f"birth of {database.stat().st_ino}",)).rowcount == 1
+        query = "UPDATE settings SET value = 'another' WHERE key = 'birth'"
+        assert connection.execute(query).rowcount == 1
     (laptop / "a").unlink()
     laptop.follow(laptop.refusal(), "merge")
     assert laptop.agree() == synced
@@ -139,7 +139,7 @@ def test_a_damaged_state(laptop, remote, synced, options):
 def test_the_state_of_a_newer_version(laptop, synced, options):
     with closing(sqlite3.connect(laptop / ".callfs-sync/state.db")) as database:
         database.execute("PRAGMA user_version = 1000")
-    assert "newer version" in laptop.refusal(*options)
+    assert "does not know; upgrade it" in laptop.refusal(*options)
 
 
 @pytest.mark.parametrize("choice", ["apply", "server"])

@@ -10,8 +10,8 @@ import pytest
 
 from callfs.cli.two_way.directory import SyncDirectory
 from callfs.cli.two_way.disk import Disk
-from callfs.cli.two_way.planning.values import Action
-from callfs.cli.two_way.state import Database, State
+from callfs.cli.two_way.planning.values import ABSENT, Action, BaseEntry, is_same_entry
+from callfs.cli.two_way.state import Database, Sent, State
 from tests.cli.two_way.laptops import IDLE
 from tests.support.disk_calls import DiskCall, DiskCalls
 from tests.support.releases import extract_release
@@ -140,16 +140,28 @@ PLAIN_TABLES = (
 )
 
 
-def test_the_first_format_stays_readable(tmp_path):
-    with closing(sqlite3.connect(tmp_path / "state.db")) as database:
+def first_format(directory, changes=""):
+    with closing(sqlite3.connect(directory / "state.db")) as database:
         database.executescript(VERSION_1)
         for name in PLAIN_TABLES:
             database.execute(f"CREATE TABLE {name} (key TEXT PRIMARY KEY, value) WITHOUT ROWID")
             database.executescript(f"INSERT INTO {name} VALUES ('a', 1)")
-    with closing(Database(str(tmp_path / "state.db"))) as database:
-        state = State(database, lambda: None)
+        database.executescript(changes)
+    return directory / "state.db"
+
+
+def load(path, **options):
+    with closing(Database(str(path), **options)) as database:
+        return State(database, lambda: None)
+
+
+@pytest.mark.parametrize("is_read_only", [False, True])
+def test_the_first_format_stays_readable(tmp_path, is_read_only):
+    content = (path := first_format(tmp_path)).read_bytes()
+    state = load(path, is_read_only=is_read_only)
+    assert (path.read_bytes() == content) == is_read_only
     base, local, remote, pending = (getattr(state, name)["a"] for name in ("base", "local", "remote", "pending"))
-    assert (base.digest, base.is_private, base.inode) == (b"/", True, 7)
+    assert base == BaseEntry(b"/", True, identity=0, ctime=0)
     assert (local.inode, local.size, local.mtime, local.ctime) == (7, 2, 3, 4)
     assert (remote.etag, remote.is_private, remote.is_foreign) == ("tag", True, False)
     assert (pending.action, pending.source, pending.is_done) == (Action.MOVE_REMOTE, "b", True)
@@ -158,18 +170,43 @@ def test_the_first_format_stays_readable(tmp_path):
         assert {f"{kind}-local", f"{kind}-remote", "upload", "download", "compare"} <= set(Action)
 
 
+def test_an_upgrade_identifies_files_and_keeps_the_birth_and_the_counted_deletions(tmp_path):
+    digest = f"x'{'ab' * 32}'"
+    changes = f"""
+        INSERT INTO base VALUES ('same', {digest}, 0, 0), ('edited', x'{"cd" * 32}', 0, 0);
+        INSERT INTO local VALUES ('same', {digest}, 8, 0, 2, 3, 4), ('edited', {digest}, 9, 0, 2, 3, 4);
+        INSERT INTO settings VALUES ('identity', '5'), ('birth of 4', 'old'), ('birth of 5', 'own');
+        INSERT INTO destroyed VALUES ('remote:a', 10), ('remote:b:c', 11), ('local:d', 12);
+    """
+    state = load(first_format(tmp_path, changes))
+    assert [is_same_entry(state.base[name], state.local[name]) for name in ("same", "edited")] == [True, False]
+    assert state.settings == {"a": 1, "identity": "5", "birth": "own"}
+    assert state.sent == {"a": Sent(b"/", 10), "b:c": Sent(ABSENT, 11)}
+
+
+def test_a_failed_upgrade_changes_nothing(tmp_path, monkeypatch):
+    path = first_format(tmp_path)
+    with monkeypatch.context() as patch:
+        patch.setattr("callfs.migrations.sync_state._rename_birth", lambda each: each.execute("DELETE FROM none"))
+        with pytest.raises(OSError, match="no such table"):
+            load(path)
+    assert load(path).base == {"a": BaseEntry(b"/", True)}
+
+
 @pytest.mark.tools
-def test_version_0_6_0_and_this_one_can_take_turns(laptop, remote, tmp_path):
-    released = ["env", "-C", str(extract_release(tmp_path, "0.6.0"))]  # "python -m" prefers that directory
-    laptop.create("d/file", "d/.DS_Store", "renamed")
+def test_the_state_of_the_previous_release_continues_and_is_then_closed_to_it(laptop, remote, tmp_path):
+    released = ["env", "-C", str(extract_release(tmp_path))]  # "python -m" prefers that directory
+    laptop.create("d/file", "renamed")
     laptop.wrapper = released
-    assert "d/.DS_Store" in laptop.agree()
-    for wrapper, source, target in (([], "renamed", "first"), (released, "d", "e"), ([], "first", "second")):
+    laptop.agree()
+    laptop.wrapper = []
+    for source, target in (("renamed", "first"), ("d", "e")):
         (laptop / source).rename(laptop / target)
-        laptop.wrapper = wrapper
         done = laptop.sync()
         assert (done.stdout, done.stderr) == (f"{IDLE[:-2]}, 1 moved.\n", "")
-    assert laptop.agree().keys() == {"e", "e/file", "e/.DS_Store", "second"}
+    assert laptop.agree().keys() == {"e", "e/file", "first"}
+    laptop.wrapper = released
+    assert "newer version" in laptop.refusal()
 
 
 def test_a_failed_flush_does_not_fail_the_later_ones(laptop, monkeypatch):

@@ -137,6 +137,7 @@ def test_what_an_earlier_version_has_sent_is_undone(kept, laptop):
     ruin(laptop, names)
     with closing(sqlite3.connect(laptop / ".callfs-sync/state.db")) as database:
         database.executescript("DROP TABLE sent; DELETE FROM settings WHERE key IN ('asked', 'established')")
+        database.executescript("ALTER TABLE base ADD COLUMN inode; PRAGMA user_version = 1")
     roll_back(laptop, message := laptop.refusal())
     laptop.follow(message, "server")
     assert laptop.agree() == before

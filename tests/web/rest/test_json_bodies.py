@@ -32,14 +32,14 @@ class TestDecode:
         """Blanks around it make no difference."""
         assert decode(b' {"path": "/\\u00e4", "count": 2}\r\n', Order) == Order("/ä", 2)
 
-    @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
-    def test_encodings(self, encoding: str) -> None:
-        """A body that an editor saved with a byte order mark, or in UTF-16, is read."""
-        assert decode('{"path": "/ä"}\r\n'.encode(encoding), Order) == Order("/ä")
+    def test_byte_order_mark(self) -> None:
+        """A body that an editor saved with a byte order mark is read."""
+        assert decode('{"path": "/ä"}\r\n'.encode("utf-8-sig"), Order) == Order("/ä")
 
-    def test_truncated_utf_16(self) -> None:
-        """The message names the encoding."""
-        assert "UTF-16" in refusal('{"path": "/ä"}'.encode("utf-16")[:-1])
+    @pytest.mark.parametrize("encoding", ["utf-16", "utf-32", "latin-1"])
+    def test_other_encodings(self, encoding: str) -> None:
+        """The message names the encoding to use."""
+        assert "send it as UTF-8" in refusal('{"path": "/ä"}'.encode(encoding))
 
     def test_all_unknown_fields_are_named(self) -> None:
         """A client with a typing mistake sees which."""

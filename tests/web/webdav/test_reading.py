@@ -29,10 +29,10 @@ class TestXml:
         name = {"latin-1": "iso-8859-1", "utf-8-sig": "utf-8"}.get(encoding, encoding)
         assert parse(f'<?xml version="1.0" encoding="{name}"?><a>ä</a>'.encode(encoding)).text() == "ä"
 
-    @pytest.mark.parametrize("encoding", ["utf-16", "utf-16-be", "utf-32"])
-    def test_outdated_declaration(self, encoding: str) -> None:
-        """A document that an editor converted is read despite its declaration."""
-        assert parse('<?xml version="1.0" encoding="utf-8"?><a>ä</a>'.encode(encoding)).text() == "ä"
+    def test_outdated_declaration(self) -> None:
+        """A document that an editor converted without its declaration is refused for its encoding."""
+        with pytest.raises(BadRequest, match="encoding"):
+            parse('<?xml version="1.0" encoding="utf-8"?><a>ä</a>'.encode("utf-16"))
 
     @pytest.mark.parametrize(
         "text",

@@ -33,14 +33,12 @@ class BaseEntry(NamedTuple):
 
     :ivar digest: ``ABSENT`` if the agreement is void. The entry then only remembers the privacy.
     :ivar is_private: whether the server's entry was private. If the sync has to create it again, it is private too.
-    :ivar inode: the local inode of a directory. Only version 0.6.0 uses it.
     :ivar identity: that of the local entry.
     :ivar ctime: that of a local file, or 0 if it is unknown.
     """
 
     digest: bytes
     is_private: bool = False
-    inode: int = 0
     identity: int = 0
     ctime: int = 0
 
@@ -113,8 +111,7 @@ class Trees(NamedTuple):
 
 def agreement(local: LocalEntry, remote: RemoteEntry) -> BaseEntry:
     """Return the base entry for equal sides."""
-    inode = local.inode if local.digest == DIRECTORY else 0
-    return BaseEntry(local.digest, remote.is_private, inode, local.identity, local.ctime)
+    return BaseEntry(local.digest, remote.is_private, local.identity, local.ctime)
 
 
 def weak_identity(file: LocalEntry) -> int:

@@ -53,6 +53,7 @@ const postKey = ({ lifetime, ...fields }) => withConfirmation(() => call("POST",
 
 /** Throw unless a text looks like an SSH public key, so that no secret is sent by mistake. The server checks the rest. */
 function checkPublicKey(text) {
+  if (text.includes("\0")) throw new Error("This is not UTF-8 text. Use the .pub file, and save it as UTF-8.");
   if (/BEGIN [A-Z0-9 ]*PRIVATE KEY|PuTTY-User-Key-File-|b3BlbnNzaC1rZXktdjE/.test(text)) {
     throw new Error("This is a private key, which must stay secret. Use its public key, usually in a file that ends in .pub.");
   }
@@ -69,9 +70,7 @@ function PublicKeyField() {
   const [load, , error] = useJob(async (file) => {
     if (!file) return; // this only clears the error
     area.current.value = "";
-    const bytes = new Uint8Array(await file.slice(0, 2 * MAX_KEY_FILE_BYTES).arrayBuffer());
-    const encoding = { 0xff: "utf-16le", 0xfe: "utf-16be" }[bytes[0]] ?? "utf-8";
-    const text = new TextDecoder(encoding).decode(bytes).replaceAll("\0", "");
+    const text = await file.slice(0, 2 * MAX_KEY_FILE_BYTES).text();
     checkPublicKey(text);
     area.current.value = text;
   });

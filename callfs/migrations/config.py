@@ -1,0 +1,101 @@
+"""
+Converts configurations and key files, so that every file with which 0.7.0 served still starts a node.
+
+A refusal would let a package upgrade stop the server. The conversions therefore happen in memory, keep the meaning,
+and never rewrite a file. Each has a note that says how to update the file, which the node logs as a warning.
+
+To remove a setting, add it to :data:`REMOVED`. To rename or restrict one, add a function to ``_CONVERSIONS``.
+"""
+
+import json
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from callfs.config.scalars import FilePath
+from callfs.config.schema import VALUE_TYPES
+from callfs.config.sources import ConfigurationError, Origin, Problem, RawValue
+from callfs.config.types import ListOf, Optional, ValueType
+from callfs.runtime.file_status import exists
+
+Values = Mapping[str, RawValue]
+"""The unparsed values of the file and the environment, by full key."""
+
+REMOVED = {"erasure.shard_path": "has no effect, because shards are stored alongside the other blobs; remove it"}
+"""The settings that a file may still have, each with its note. The conversions see them before they are dropped."""
+
+
+class Change(NamedTuple):
+    """
+    The conversion of one setting.
+
+    :param value: its new value, or ``None`` to unset it.
+    :param note: what was assumed, and how to update the configuration. It never contains a secret.
+    """
+
+    key: str
+    value: RawValue | None
+    note: str
+
+
+def convert_values(values: Values) -> tuple[Values, list[str]]:
+    """Return the values as this version spells them, and a note for each change."""
+    converted, notes = dict(values), []
+    for conversion in _CONVERSIONS:
+        for key, value, note in list(conversion(converted)):
+            old = converted.pop(key, None)
+            notes.append(str(Problem(key, note, "" if old is None else str(old.origin))))
+            if value is not None:
+                converted[key] = value
+    return converted, notes
+
+
+def _literal_directories(values: Values) -> Iterator[Change]:
+    """Keep using a directory that is really named ``~`` or ``$HOME``. Early releases created it and stored data."""
+    for key, raw in values.items():
+        if (kind := VALUE_TYPES.get(key)) is None or not _has_paths(kind):
+            continue
+        with suppress(ConfigurationError):  # the parser reports it
+            plain = kind.resolve(key, raw.value, raw.origin)
+            is_list = isinstance(plain, list)
+            entries = plain if isinstance(plain, list) else [plain]
+            paths = [FilePath().resolve(key, each, raw.origin) for each in entries]
+            if any(_is_literal(each, raw.origin) for each in paths):
+                paths = [f"{raw.origin.base}/{each}" if _is_literal(each, raw.origin) else each for each in paths]
+                note = f"is a path below {raw.origin.base}, where a directory has that name; write the full path"
+                yield Change(key, RawValue(paths if is_list else paths[0], raw.origin), note)
+
+
+def _has_paths(kind: ValueType) -> bool:
+    match kind:
+        case Optional(kind=inner) | ListOf(item=inner):
+            return isinstance(inner, FilePath)
+    return isinstance(kind, FilePath)
+
+
+def _is_literal(path: object, origin: Origin) -> bool:
+    if not isinstance(path, str) or not path.startswith(("~", "$")) or not path.isprintable():
+        return False
+    return exists(origin.base / Path(path).parts[0])
+
+
+def _removed_settings(values: Values) -> Iterator[Change]:
+    return (Change(key, None, note) for key, note in REMOVED.items() if key in values)
+
+
+_CONVERSIONS: tuple[Callable[[Values], Iterator[Change]], ...] = (_literal_directories, _removed_settings)
+"""Each one gets the result of those before it, and must leave a current configuration unchanged."""
+
+
+def convert_encoding(content: bytes) -> bytes:
+    """Return the content of a text file in UTF-8 if it is UTF-16 or UTF-32. Return any other content unchanged."""
+    if not (encoding := json.detect_encoding(content)).startswith("utf-8"):
+        with suppress(UnicodeDecodeError):
+            return content.decode(encoding).encode()
+    return content
+
+
+def encoding_note(path: Path) -> str:
+    """Return the note for a file that :func:`convert_encoding` has changed."""
+    return f"{path} is UTF-16 or UTF-32, and was converted in memory; save it as UTF-8"
