@@ -2,7 +2,7 @@
 Writes many small inline files directly into the SQLite or PostgreSQL store of a stopped daemon.
 
 The result is a store whose files were written long ago: the usage totals include them, and their entries have left
-the change feed. Only the layout of format 3 is used, so the store remains usable by the version that created it.
+the change feed. It writes only what the previous release also stores, so both versions can use the result.
 """
 
 import contextlib

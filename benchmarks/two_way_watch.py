@@ -16,10 +16,9 @@ from benchmarks.servers import USER, daemon
 from benchmarks.two_way import TwoWay, copy_populated
 from tests.support.daemon import Daemon
 from tests.support.forking import child_environment
-from tests.support.releases import extract_release
+from tests.support.releases import PREVIOUS_RELEASE, extract_release
 
 _FEW_FILES = 100
-_BASELINE = "0.6.0"
 
 
 def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
@@ -33,7 +32,7 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
             node.start()
             pairs[count] = [_watch(node, directory, stack) for _ in range(2)]
 
-        released = extract_release(directory, _BASELINE)
+        released = extract_release(directory)
         processes = [pairs[many][0][1], _watch(nodes[many], directory, stack, PYTHONPATH=str(released))[1]]
         time.sleep(10)
         before = list(map(_cpu_seconds, processes))
@@ -41,7 +40,7 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
         ours, theirs = (
             100 * (_cpu_seconds(each) - start) / idle_seconds for each, start in zip(processes, before, strict=True)
         )
-        detail = f"{ours:.2f} vs. {theirs:.2f}% of a core ({_BASELINE}) over {idle_seconds} s"
+        detail = f"{ours:.2f} vs. {theirs:.2f}% of a core ({PREVIOUS_RELEASE}) over {idle_seconds} s"
         yield Figure(f"CPU time of an idle sync, {many:,} files", ours / theirs, detail)
         processes[1].terminate()
 

@@ -6,6 +6,8 @@ mix freely, and nodes of different formats never serve together. :mod:`callfs.mi
 """
 
 FORMAT = 8
+FORMAT_HEADER = "X-CallFS-Format"
+"""The header in which a node sends its format with each HTTP request to another node."""
 
 
 def is_current(number: int) -> bool:

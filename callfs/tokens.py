@@ -22,9 +22,6 @@ class TokenLimits(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     """
     The validated claims of a token. Commands carry them in their principal, so the fields' names never change.
 
-    A node of format 6 cannot decode the operation ``thumbnail``. Only a download therefore keeps all claims, and
-    any other request gets :meth:`without_download_claims`.
-
     :param path: a canonical path. With a trailing slash, it stands for the contents of a directory.
     :param expires_at: a timestamp, like ``not_before``.
     :param max_size: the maximum size of a written file in bytes.
@@ -43,12 +40,6 @@ class TokenLimits(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     sub: str = ""
     max_age: int | None = None
     filename: str = ""
-
-    def without_download_claims(self) -> TokenLimits:
-        """Return the limits in the form that may be sent to other nodes."""
-        if not self.filename and "thumbnail" not in self.ops:
-            return self
-        return msgspec.structs.replace(self, filename="", ops=tuple(op for op in self.ops if op != "thumbnail"))
 
     def allows(self, op: Op, path: str) -> bool:
         """Return whether the token permits an operation on a canonical path."""
@@ -72,7 +63,7 @@ class TokenLimits(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
             covered = f"the single file {self.path}"
             if path != self.path or "list" in ops:
                 covered += "; the path of a token for a directory ends with a slash"
-        allowed = ", ".join(self.ops) or "thumbnail"  # see without_download_claims
+        allowed = ", ".join(self.ops)
         raise PermissionDenied(
             f"this request needs {' or '.join(ops)} on {path}, but the token allows only {allowed} on {covered}"
         )

@@ -8,9 +8,9 @@ never synced, and a failure to write it is not an error. A blob of a single chun
 
 import hashlib
 import struct
-import zlib
 from collections.abc import Callable
 
+import anycrc
 import msgspec
 
 from callfs.backends.shared_digest import Sha256
@@ -21,22 +21,11 @@ _MAGIC = b"CFSSUM01"
 _HEADER = struct.Struct(">8sQ32s")
 _CRC_BYTES = 4
 
-
-def _fastest_crc32() -> Callable[[bytes | memoryview, int], int]:
-    """Return zlib's CRC-32, or anycrc's, which computes the same values about four times as fast."""
-    try:
-        import anycrc
-    except ImportError:
-        return zlib.crc32
-    calc: Callable[[bytes | memoryview, int], int] = anycrc.Model("CRC32").calc
-    return calc
-
-
-crc32 = _fastest_crc32()
+crc32: Callable[[bytes | memoryview, int], int] = anycrc.Model("CRC32").calc
 """
 Return the CRC of data, given the CRC of the preceding data, or 0 at the start.
 
-anycrc holds the GIL, so pass one chunk at a time.
+anycrc is about four times as fast as zlib. It holds the GIL, so pass one chunk at a time.
 """
 
 

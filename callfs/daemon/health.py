@@ -40,7 +40,6 @@ from callfs.runtime.threads import ThreadRunner
 from callfs.storage.cluster_state import read_root
 from callfs.storage.context import StorageContext
 from callfs.storage.finding_codes import Code, Kind, Subject, about
-from callfs.storage.finding_format import EncodedFinding
 from callfs.storage.findings import Finding, Verdict, warning
 from callfs.web.internal.bucket import BUCKET_REPORT
 from callfs.web.internal.health import SELF_REPORT, SENDER_STATE
@@ -117,12 +116,11 @@ class NodeReports:
                 [(about(Kind.BACKUP_RECORDS), find_backups()), *checks], LOCAL_SECONDS, context.clock
             )
             found += context.alarms.findings()
-        encoded = [EncodedFinding.of(each) for each in found]
         return SelfReport(
             context.settings.instance_id,
             __version__,
             context.now(),
-            encoded,
+            found,
             self._machine,
             backups,
             catching_up,

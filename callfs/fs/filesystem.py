@@ -19,7 +19,6 @@ from callfs.fs.handles.table import Handles
 from callfs.fs.history.service import History
 from callfs.fs.history.ways_in import TrashAccess
 from callfs.fs.imports.service import Imports
-from callfs.fs.links import links
 from callfs.fs.links.shared import SharedLinks
 from callfs.fs.links.tokens import LinkTokens
 from callfs.fs.listing import Listing
@@ -32,7 +31,6 @@ from callfs.fs.readers.private_files import only_private_files
 from callfs.fs.session import Session
 from callfs.fs.sync_targets import SyncTargets
 from callfs.fs.thumbnails.service import Thumbnails
-from callfs.fs.types import OpenFile
 from callfs.fs.uploads.shared import SharedUploads
 from callfs.fs.uploads.unfinished import UnfinishedUploads
 from callfs.fs.usage_reports import UsageReports
@@ -201,13 +199,3 @@ class Filesystem:
     def is_memory_short(self) -> bool:
         """Whether so much memory for transfers is in use that reading ahead should be avoided."""
         return self.context.memory.is_short
-
-    async def redeem_link(self, token: str) -> OpenFile:
-        """
-        Open a link's file, then consume the link. Exactly one of any number of concurrent calls succeeds.
-
-        Raises the errors of :meth:`callfs.fs.links.shared.SharedLinks.find`, and
-        :class:`callfs.errors.PeerUnavailable`, which leaves the link
-        unused.
-        """
-        return await links.redeem(self.context, self._tokens, token)

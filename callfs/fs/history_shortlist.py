@@ -5,8 +5,8 @@ A *shortlist* includes every item that the list shows, and maybe others. The cal
 checks its permissions. Three indexes give shortlists: by path, by owner and by kind. The first that has few enough
 items is used. If none has, the result is ``None``, and the list scans the history.
 
-The index of paths follows moves only since format 4. The items that may be older are therefore on each shortlist
-that relies on it. Only format 6 leaves a mark that rules this out, which is the credential in an item.
+The index of paths may have missed the moves of an item that has no credential. Such *unmarked* items are therefore
+on each shortlist that relies on that index.
 """
 
 from collections.abc import AsyncGenerator, Collection, Iterable, Sequence
@@ -131,7 +131,7 @@ class Shortlists:
                     yield top
 
     async def _unmarked(self) -> AsyncGenerator[Inode]:
-        """Yield the items that precede the first one of format 6 in their directory."""
+        """Yield the items that precede the first one with a credential in their directory."""
         for directory_id in HIDDEN_DIRECTORIES.values():
             after, limit = "", 1
             while page := await self._metadata.list_children(directory_id, after, limit):

@@ -90,7 +90,7 @@ class PolicyView:
     :param quota: the directory's own quota.
     :param child_quota: the quota that it gives to each subdirectory.
     :param quotas: the quotas that apply, by path, except those of ancestors that the principal may not read.
-    :param sharing: the sharing policy, or ``None`` until all nodes support it.
+    :param sharing: the sharing policy.
     """
 
     own: StoragePolicy
@@ -102,7 +102,7 @@ class PolicyView:
     others_may_create: EffectiveValue
     history: HistoryView
     may_publish: EffectiveValue
-    sharing: EffectiveValue | None = None
+    sharing: EffectiveValue
 
 
 @dataclass
@@ -155,11 +155,8 @@ class Policies:
 
     async def read(self, principal: Principal, path: str) -> PolicyView:
         """Return the policy of a directory. The caller must have checked access to it."""
-        return self._view(principal, await self._chain(path), await read_cluster(self._context))
-
-    def _view(self, principal: Principal, chain: Sequence[Inode], cluster: Cluster) -> PolicyView:
-        view = _view(principal, chain, cluster, self._context.now())
-        return replace(view, sharing=_effective_sharing(chain))
+        chain, cluster = await self._chain(path), await read_cluster(self._context)
+        return _view(principal, chain, cluster, self._context.now())
 
     async def find(self, after: str = "") -> tuple[dict[str, list[str]], str | None]:
         """
@@ -213,7 +210,6 @@ class Policies:
 
         :raises callfs.errors.PermissionDenied: the principal is not an administrator.
         :raises callfs.errors.BadRequest: a value is invalid.
-        :raises callfs.errors.ServiceUnavailable: a rolling upgrade is in progress.
         """
         if change.history != NO_HISTORY or change.unset_history:
             raise BadRequest("history applies only to later changes, and can't be part of a dry run")
@@ -224,7 +220,7 @@ class Policies:
         changed = with_quota(with_policy(directory, policy), changed_quota(own_quota(directory), change.quota))
         changed = with_child_quota(changed, changed_quota(child_quota(directory), change.child_quota))
         cluster = await read_cluster(self._context)
-        view = self._view(principal, [*ancestors, changed], cluster)
+        view = _view(principal, [*ancestors, changed], cluster, self._context.now())
         if policy_of([*ancestors, directory]).s3_after and not view.effective["s3_after"].value:
             view.warnings.append(
                 f"files that are in S3 stay there; callfs policy recall {shlex.quote(path)} returns them"
@@ -355,6 +351,7 @@ def _view(principal: Principal, chain: Sequence[Inode], cluster: Cluster, now: i
         others_may_create,
         _history_view(chain, now),
         EffectiveValue(publishers.value, chain[1].path) if publishers else EffectiveValue(None, None),
+        _effective_sharing(chain),
     )
 
 

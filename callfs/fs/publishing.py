@@ -124,7 +124,7 @@ class Publishing:
             await self._change(principal, bucket.path, ownership=ownership)
 
     async def set_first_ownership(self, creator: Principal, bucket: Inode, ownership: Ownership) -> None:
-        """Like :meth:`set_ownership`, for a new bucket. Format 3 does without it, and any key may set it."""
+        """Like :meth:`set_ownership`, for a new bucket. Any key may set it."""
         await self.set_ownership(replace(creator, level=Level.MANAGE), bucket, ownership)
 
     async def set_publishers(self, principal: Principal, path: str, publishers: Publishers | None) -> None:

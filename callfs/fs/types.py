@@ -34,8 +34,7 @@ class MoveRequest:
     """
     The changes requested by a PATCH. If ``destination`` equals ``source``, only attributes or placement change.
 
-    During a rolling upgrade, the destination's conditions are checked before the move instead of in its
-    transaction. See :class:`callfs.metadata.commands.Move`.
+    See :class:`callfs.metadata.commands.Move`.
 
     :param is_save: whether the move can be part of an editor's save. It implies an intent.
     :param opened_at: when the client began to write the source, if that is known.

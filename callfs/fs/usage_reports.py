@@ -90,7 +90,7 @@ def _excess_text(totals: Totals, quota: Quota) -> str:
 
 
 class UsageReports:
-    """The queries for usage. All but :meth:`space` raise ``ServiceUnavailable`` during a rolling upgrade."""
+    """The queries for usage."""
 
     def __init__(self, context: FileContext, history: History) -> None:
         self._context = context

@@ -126,11 +126,7 @@ class Users:
         return store is not None and is_name(name) and await GROUPS.read(store, name) is not None
 
     async def account_id(self, user: str) -> str | None:
-        """
-        Return what distinguishes a stored user from earlier ones with the same name, or ``None`` if there is none.
-
-        :raises callfs.errors.ServiceUnavailable: this node cannot read accounts yet.
-        """
+        """Return what distinguishes a stored user from earlier ones with the same name, or ``None`` if none."""
         record = await self.record(user)
         return None if record is None or record.configured_on is not None else record.id
 

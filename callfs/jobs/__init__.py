@@ -26,7 +26,6 @@ Each job is a Twisted service that only the main process runs. :mod:`callfs.daem
 - ``lifecycle``: applies the lifecycle rules of buckets
 - ``usage``: stores the usage totals
 - ``charges``: charges the files of moved trees to their movers
-- ``older_links``: upgrades the administrators' links from before format 4
 - ``leftovers``: releases the locks and uploads of ended credentials
 - ``webhooks``: delivers the change feed to webhooks
 - ``feed_trimming``: deletes the oldest entries of the change feed

@@ -1,8 +1,8 @@
 """
 The lease whose holder does the periodic work on shared state. Jobs ask ``context.maintenance.is_held``.
 
-The lease only avoids duplicate work, so each job must be safe if two nodes run it. Older releases ignore the lease,
-and a node that is cut off from the store considers itself the holder until it learns otherwise.
+The lease only avoids duplicate work, so each job must be safe if two nodes run it. A node that is cut off from the
+store considers itself the holder until it learns otherwise.
 
 A Raft cluster uses the lease only if it has a bucket. A holder that cannot reach the bucket gives way.
 

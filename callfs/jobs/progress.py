@@ -14,7 +14,7 @@ class StoredProgress[V]:
     """
     The record of one job. The last writer wins, which at worst repeats some work.
 
-    A full store, or a Raft cluster before format 3, refuses the record. It is then kept in memory.
+    A full store refuses the record. It is then kept in memory.
     """
 
     def __init__(self, metadata: IMetadataStore, now: Callable[[], int], name: str, value_type: type[V]) -> None:

@@ -37,7 +37,7 @@ class SharedResult[V]:
 
     def received(self) -> V | None:
         """Return the result of another node that holds the lease, or ``None`` if the last poll brought none."""
-        with suppress(KeyError, msgspec.DecodeError):  # another release may send another form
+        with suppress(KeyError, msgspec.DecodeError):  # a stored lease can outlast an upgrade
             return self._decode(self._lease.received[self._name])
         return None
 

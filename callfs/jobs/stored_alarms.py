@@ -2,15 +2,16 @@
 
 import math
 from contextlib import suppress
+from typing import Any
 
 import msgspec
 
 from callfs.errors import CallFSError
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.records import RecordKind
+from callfs.migrations.findings import decode_finding
 from callfs.storage.context import StorageContext, microseconds
 from callfs.storage.finding_codes import Code, Kind, about
-from callfs.storage.finding_format import EncodedFinding
 from callfs.storage.findings import Finding, Verdict, time_text
 
 BUCKET_CONTENT = "bucket_content"
@@ -21,7 +22,7 @@ _REWRITE_SECONDS = 60
 
 
 class _Raised(msgspec.Struct, frozen=True):
-    finding: EncodedFinding
+    finding: dict[str, Any]
     at: int
 
 
@@ -32,7 +33,7 @@ async def store_alarm(context: StorageContext, name: str, finding: Finding | Non
     """Raise or update an alarm, or clear it if ``finding`` is ``None``."""
     old = await _ALARMS.read(context.metadata, name)
     if finding is not None:
-        raised = _Raised(EncodedFinding.of(msgspec.structs.replace(finding, alarm=name)), context.now())
+        raised = _Raised(msgspec.to_builtins(msgspec.structs.replace(finding, alarm=name)), context.now())
         write = _ALARMS.create(name, raised) if old is None else old.replace(raised)
     elif old is not None:
         write = old.delete()
@@ -46,7 +47,7 @@ async def read_alarm(context: StorageContext, name: str, max_age_seconds: float 
     stored = await _ALARMS.read(context.metadata, name)
     if stored is None or abs(context.now() - stored.value.at) > max_age_seconds * microseconds(1):
         return []
-    return [stored.value.finding.decode()]
+    return [decode_finding(stored.value.finding)]
 
 
 class CorruptionAlarm:

@@ -84,15 +84,15 @@ class User(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         only on nodes whose configuration names the user, and any other record only on nodes where it does not.
     :param is_admin: always false for a user in the configuration, like ``is_disabled`` and ``is_restricted``.
     :param groups: sorted.
-    :param joined_at: when the user joined each group. Memberships from before format 4 have no entry.
+    :param joined_at: when the user joined each group. A membership has no entry if that is unknown.
     :param keys: the IDs of exactly the user's records in :data:`KEYS`, oldest first.
     :param ssh_keys: the ID of the newest key with each :attr:`Key.ssh_fingerprint`, to find it at sign-in.
     :param password: the password hash.
     :param session_epoch: incremented to end all sessions.
-    :param second_factor: required with the password or an invitation. It needs format 4, like ``invitation``.
-    :param display_name: empty if the user has none. It needs format 5.
+    :param second_factor: required with the password or an invitation.
+    :param display_name: empty if the user has none.
     :param key_expiries: a copy of each key's ``expires_at``, so that finding the expired keys takes no reads. It
-        can lack any key, because older nodes drop it.
+        can lack any key.
     """
 
     id: str
@@ -154,15 +154,14 @@ class Key(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     :param is_s3: whether the key signs S3 requests instead of being a bearer token. ``digests`` then holds the
         SHA-256 of its secret; see :mod:`callfs.fs.accounts.s3_keys`.
     :param root_tag: for a session that the root password opened, a keyed hash of that password. The session is
-        valid only on nodes that have the same password. It needs format 4.
+        valid only on nodes that have the same password.
     :param ssh_fingerprint: for an SSH key, the :func:`callfs.ssh_keys.fingerprint` of the public key. The key
-        itself is not stored, because the client sends it. It needs format 4.
+        itself is not stored, because the client sends it.
     :param client_address: for a session, the address that signed in. ``label`` then describes the device.
-    :param confirmation: set for a session that asked for it, as those of the web UI do. Older nodes ignore it.
-    :param is_signing: whether the key also signs tokens; see :mod:`callfs.fs.accounts.signing_keys`. It needs
-        format 6.
+    :param confirmation: set for a session that asked for it, as those of the web UI do.
+    :param is_signing: whether the key also signs tokens; see :mod:`callfs.fs.accounts.signing_keys`.
     :param last_used_at: the time of a use, less than an hour before the latest one. Sessions have none.
-    :param is_unused: whether the key is known never to have been used. It is false for one from before format 6.
+    :param is_unused: whether the key is known never to have been used.
     """
 
     user: str
@@ -191,7 +190,7 @@ class Key(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 class FormerKey(msgspec.Struct, frozen=True):
     """
-    What the history needs to name a key or session after its record is gone. It needs format 6.
+    What the history needs to name a key or session after its record is gone.
 
     :param ended_at: when that record was deleted.
     """

@@ -1,7 +1,7 @@
 """
 The sets of inodes that a store can find without reading the others.
 
-The SQL stores have a partial index for each. The database maintains it, so it also covers older nodes' writes.
+The SQL stores have a partial index for each, which the database maintains.
 """
 
 import enum

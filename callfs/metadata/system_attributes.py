@@ -139,11 +139,7 @@ METADATA_PREFIX = _declare(":meta:", Scope.CONTENT)
 """The prefixes of :mod:`callfs.metadata.user_attributes`. A prefix can have no other scope or traits."""
 
 RENAMED_FROM = _declare("renamed-from", Scope.CONTENT)
-"""
-The time and key of the rename that made a file an editor's backup; see :mod:`callfs.metadata.older_saves`.
-
-It predates format 3, so it has no colon.
-"""
+"""A stored mark of an editor's backup. Nothing writes or evaluates it, and its name has no colon."""
 
 _OF_INODE = frozenset(name for name, each in DECLARATIONS.items() if each.scope is not Scope.CONTENT)
 KEPT_BY_OVERWRITE = frozenset(name for name, each in DECLARATIONS.items() if each.scope is Scope.INODE)

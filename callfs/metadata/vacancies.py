@@ -31,6 +31,7 @@ class Vacancy(msgspec.Struct, frozen=True, array_like=True):
     :param filled_at: when that file arrived, if deleting the renamed file would complete a save. Otherwise 0.
     :param is_withheld: whether that file would have inherited more if it had not been private. Some editors open
         their file only once it is in place.
+    :param form: the name's Unicode normalization form, or ``None`` if it has neither.
     """
 
     at: int
@@ -42,15 +43,6 @@ class Vacancy(msgspec.Struct, frozen=True, array_like=True):
     successor_id: str | None = None
     filled_at: int = 0
     is_withheld: bool = False
-
-
-class SpelledVacancy(Vacancy, frozen=True):
-    """
-    A vacancy as rules version 6 writes it for a name that is not composed. Older rules must keep their bytes.
-
-    :param form: the name's Unicode normalization form, or ``None`` if it has neither.
-    """
-
     form: Literal["NFC", "NFD"] | None = "NFC"
 
 
@@ -59,13 +51,11 @@ def spelled(vacancy: Vacancy, name: str) -> Vacancy:
     normalize = unicodedata.ucd_3_2_0.normalize
     if normalize("NFC", name) == name:
         return vacancy
-    return SpelledVacancy(**msgspec.structs.asdict(vacancy), form="NFD" if normalize("NFD", name) == name else None)
+    return msgspec.structs.replace(vacancy, form="NFD" if normalize("NFD", name) == name else None)
 
 
 VACANCIES = RecordKind("vacancy", Vacancy)
 """The vacancies, named by :func:`vacancy_name`."""
-SPELLED_VACANCIES = RecordKind("vacancy", SpelledVacancy)
-"""The same records, read with their forms."""
 
 
 def vacancy_name(directory_id: str, name: str, user: str) -> str:

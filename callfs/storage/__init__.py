@@ -18,6 +18,6 @@ This package works on blobs and inodes that its caller has already looked up, an
 - ``tree_walk``: traverses trees of any depth
 - ``display``: the paths by which messages name retained files
 - ``findings``, ``alarms``: the results of health checks, and the problems that jobs report
-- ``finding_codes``, ``finding_format``: the identity of those results, and their form between nodes and releases
+- ``finding_codes``: the identity of those results
 - ``finding_identity``: identifies the results of other releases
 """

@@ -66,8 +66,8 @@ async def recent_cluster(context: StorageContext, root: Inode, needs_others: boo
     """
     Return the cluster for the placement of a write. Heartbeats may be :data:`CACHE_SECONDS` old.
 
-    :param needs_others: whether to read the registrations even if the topology has only this node, which it does
-        while a rolling upgrade is in progress.
+    :param needs_others: whether to read the registrations even if the topology has only this node. A registered
+        node joins the topology only when it starts.
     """
     cache, seconds = context.cache, context.clock.seconds()
     cache.root, cache.root_seconds = root, seconds
@@ -167,7 +167,7 @@ def _cluster(
     }
     if LOCAL_BACKEND not in context.backends and nodes[own_id].has_disk:
         nodes[own_id] = replace(nodes[own_id], is_up=False)
-    # A node that has been down since the upgrade to format 3 is registered, but is not in the topology yet.
+    # A registered node that has not started since an upgrade or a rebuild may not be in the topology yet.
     zones = {node.id: topology.zone_of(node.id) for node in nodes.values() if node.has_disk} | topology.zones
     return Cluster(
         nodes=nodes,

@@ -23,7 +23,7 @@ class Code(StrEnum):
 
     OK = "ok", "The check found no problem."
     NOT_CHECKED = "not_checked", "The check failed or timed out."
-    UNCLASSIFIED = "unclassified", "The finding comes from another release, which sent no code or an unknown one."
+    UNCLASSIFIED = "unclassified", "The alarm was stored without a code."
 
     # Files and redundancy
     FILES_LOST = "files_lost", "Files have no intact copy, or too few shards."

@@ -54,8 +54,6 @@ class Finding(msgspec.Struct, frozen=True):
     :param details: the facts of the text as stable fields, for the few findings that programs act on.
     :param variant: a stable name for the cause, if one code has several with different remedies. A change of the
         variant is notified.
-    :param recorded_step: the part of ``next_step`` that is quoted from a backup's record. It serves only to match
-        the receipts of version 0.5.0.
     """
 
     code: Code
@@ -68,7 +66,6 @@ class Finding(msgspec.Struct, frozen=True):
     is_advisory: bool = False
     details: dict[str, str | None] | None = None
     variant: str = ""
-    recorded_step: str = ""
 
     @property
     def needs_action(self) -> bool:

@@ -4,9 +4,11 @@ import base64
 import re
 from collections.abc import Callable, Mapping
 
+from callfs import __version__
 from callfs.auth.authenticator import Authenticator
 from callfs.auth.browser_session import LIFETIME_SECONDS
-from callfs.errors import AuthenticationFailed
+from callfs.errors import AuthenticationFailed, ServiceUnavailable
+from callfs.formats import FORMAT_HEADER, is_current
 from callfs.model import Principal
 from callfs.web.routing import Access
 from callfs.web.server.http.request_head import RequestHead, tokens
@@ -15,6 +17,7 @@ _AUTHORIZATION_HINT = "send the header Authorization: Bearer <api key>"
 
 _BASIC = re.compile(r"basic[ \t]+([A-Za-z0-9+/=]*)", re.IGNORECASE | re.ASCII)
 _BEARER = re.compile(r"bearer[ \t]+(.+)", re.IGNORECASE | re.ASCII | re.DOTALL)
+_FORMAT = re.compile(r"[0-9]{1,9}")
 _FILES_PATH = "/v1/files"
 _ALLOWED_FETCH_SITES = (None, "same-origin", "none")
 
@@ -44,8 +47,9 @@ class RequestAuthenticator:
         :param secure: whether the request arrived over TLS.
         :raises AuthenticationFailed: the credentials are missing, malformed, empty or unknown. The message
             describes the problem with the header but reveals nothing about any key.
+        :raises ServiceUnavailable: the route is for peers, and the sender has another format.
         """
-        authenticator, internal = self._authenticator, access is Access.INTERNAL
+        authenticator, internal = self._authenticator, access.is_internal
         if "cookie" in head.headers and not internal and may_read_by_cookie(head):
             cookies = cookie_values(head.headers["cookie"], cookie_name(head.host, secure))
             if (reader := await authenticator.verify_session(cookies, client_address)) is not None:
@@ -58,7 +62,10 @@ class RequestAuthenticator:
             if has_key(authorization):
                 authenticator.count_failure(client_address, internal)
             raise AuthenticationFailed(_describe_malformed(authorization))
-        return await authenticator.authenticate(key, client_address, internal, self._needs_account(head))
+        principal = await authenticator.authenticate(key, client_address, internal, self._needs_account(head))
+        if access is Access.PEER:
+            _check_format(head.headers.get(FORMAT_HEADER.lower(), ""))
+        return principal
 
     def cached_sender(self, head: RequestHead, client_address: str, secure: bool) -> Principal | None:
         """Return the result of :meth:`authenticate` for a read of a file, unless it would wait or fail."""
@@ -73,6 +80,15 @@ class RequestAuthenticator:
     async def reauthenticate(self, authorization: str | None) -> Principal:
         """Verify an ``Authorization`` header that was accepted earlier. A revoked key is not counted as a guess."""
         return await self._authenticator.authenticate(bearer_token(authorization or "") or "", None)
+
+
+def _check_format(sent: str) -> None:
+    # The sender takes 503 for an outage. Most other errors would tell it something about a blob.
+    if not (_FORMAT.fullmatch(sent) and is_current(int(sent))):
+        raise ServiceUnavailable(
+            f"this node runs CallFS {__version__}, and serves only nodes with the same format; "
+            "install the same version on all nodes"
+        )
 
 
 def has_key(authorization: str) -> bool:

@@ -60,6 +60,14 @@ class Access(enum.Enum):
     INTERNAL = "internal"
     """Only the internal secret, sent as a bearer token."""
 
+    PEER = "peer"
+    """As :attr:`INTERNAL`, but the route answers 503 unless the caller is a node with the same format."""
+
+    @property
+    def is_internal(self) -> bool:
+        """Whether the route accepts only the internal secret."""
+        return self in (Access.INTERNAL, Access.PEER)
+
 
 @dataclass(frozen=True)
 class Operation:

@@ -52,6 +52,7 @@ LET_IN = {
     Access.USER: {"user", "administrator", "node"},
     Access.ADMIN: {"user", "administrator", "node"},
     Access.INTERNAL: {"node"},
+    Access.PEER: {"node"},
 }
 
 
@@ -70,6 +71,18 @@ def test_every_route(table: tuple[RouteEntry, ...], callers: dict[str, Client]) 
             let_in = {name for name, status in answers.items() if status != 401}
             assert let_in == LET_IN[entry.access], (method, entry.pattern, answers)
             assert 405 not in answers.values(), (method, entry.pattern)
+
+
+def test_routes_for_peers(table: tuple[RouteEntry, ...], callers: dict[str, Client]) -> None:
+    """They need the format of this version. The other internal routes serve commands, which send none."""
+    refused = {
+        entry.pattern.split("/")[3]
+        for entry in table
+        if entry.access.is_internal
+        for method in set(entry.methods) - {"HEAD"}
+        if b"same format" in called(callers["node"], method, entry.pattern).body
+    }
+    assert refused == {"blobs", "blob-batch", "bucket", "erase", "inline", "uploads"}
 
 
 FOR_ADMINISTRATORS = {
@@ -132,7 +145,7 @@ def test_public_routes(table: tuple[RouteEntry, ...]) -> None:
         is_sign_in = entry.pattern.startswith(("/v1/login", "/v1/oidc")) and "DELETE" not in entry.methods
         if entry.pattern.startswith("/v1/") and not is_sign_in:
             assert entry.access is not Access.PUBLIC or entry.methods == ("OPTIONS",), entry
-        assert (entry.access is Access.INTERNAL) == entry.pattern.startswith("/v1/internal/"), entry
+        assert entry.access.is_internal == entry.pattern.startswith("/v1/internal/"), entry
 
 
 def test_metrics_address(daemon: Daemon) -> None:

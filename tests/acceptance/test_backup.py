@@ -19,6 +19,7 @@ import pytest
 from callfs.backends.localfs.labels import Label, read_label
 from callfs.runtime import written_file
 from tests.acceptance.conftest import StartDaemon
+from tests.backends.peer.support import AS_PEER
 from tests.support.daemon import Daemon, callfs
 from tests.support.forking import run
 from tests.support.ports import free_port
@@ -380,6 +381,7 @@ def test_written_elsewhere(start_daemon: StartDaemon) -> None:
     blob_id = "0" * 26
     told = {
         "Authorization": f"Bearer {daemon.internal_secret}",
+        **AS_PEER,
         "X-CallFS-Written-Path": "/a%20b/%C3%A4",
         "X-CallFS-Written-At": "1234",
         "X-CallFS-Request-ID": "0123456789abcdef",

@@ -10,8 +10,7 @@ import pytest
 
 from tests.acceptance.conftest import shown_on_failure
 from tests.acceptance.test_history_space import discard, set_history, trash
-from tests.support.advice import follows_advice
-from tests.support.daemon import SERVER, callfs
+from tests.support.daemon import callfs
 from tests.support.raftcluster import RaftCluster
 from tests.support.waiting import eventually
 
@@ -30,8 +29,7 @@ def codes(node):
     return {each["code"] for each in node.client("carol").request("GET", "/v1/status").json()["findings"]}
 
 
-@follows_advice("callfs.jobs.redundancy.inline_scrub", "start or upgrade any other nodes")
-def test_inline_content_is_repaired_once_all_nodes_are_upgraded(cluster):
+def test_inline_content_is_repaired_from_another_node(cluster):
     def sql(node, statement, *values):
         (path,) = cluster.raft_folder(node).glob("state/*.sqlite3")
         with closing(sqlite3.connect(path, isolation_level=None)) as database:
@@ -47,17 +45,12 @@ def test_inline_content_is_repaired_once_all_nodes_are_upgraded(cluster):
         assert callfs("redundancy", "scrub", "-c", str(first.config_path)).returncode == 0
 
     first, second, third = cluster.nodes
-    third.launcher = (sys.executable, "-m", "tests.support.older_daemon", "6")
     cluster.start()
     for name in ("healed", "lost"):
         first.client().stored(f"/{name}", name.encode())
     damage("healed", first, third)
     assert first.client().content("/healed") == b"healed"
     scrub()
-    eventually(lambda: "inline_damaged" in codes(second), what="the alarm")
-    assert third.terminate() == 0
-    third.launcher = SERVER
-    third.start()
     eventually(
         lambda: all((b"healed",) in sql(node, "SELECT data FROM contents") for node in cluster.nodes),
         within_seconds=40,

@@ -1,6 +1,5 @@
 """Diskless nodes on a database server and a bucket come and go, and share their maintenance."""
 
-import json
 import secrets
 import sys
 from collections import Counter
@@ -129,36 +128,6 @@ def test_a_holder_that_loses_the_bucket_hands_over(tmp_path, settings):
         for data in (b"old", b"new"):
             put(other, "file", data)
         eventually(lambda: value(other, "callfs_garbage_deleted_total") == 1, within_seconds=60)
-
-
-@pytest.mark.full
-@pytest.mark.parametrize("kind", ["postgres", pytest.param("redis", marks=pytest.mark.redis)])
-def test_a_rolling_upgrade_from_format_4(tmp_path, settings, kind, format_4_code):
-    def add_released():
-        node = cluster.add_node()
-        node.environment = {"PYTHONPATH": str(format_4_code)}
-        return node
-
-    def status():
-        report = json.loads(callfs("status", "--json", "-c", str(new.config_path)).stdout)
-        return [(each["code"], each["subject_name"]) for each in report["findings"]]
-
-    with running_cluster(tmp_path, kind, settings=settings, nodes=0) as cluster:
-        old = add_released().start()
-        new = cluster.add_node().start()
-        for writer, reader in ((old, new), (new, old)):
-            put(writer, "file", data := instance_of(writer).encode())
-            with closing(reader.client()) as client:
-                assert client.get("/file").body == data
-        assert ("node_outdated", "node-1") in status()
-        assert old.terminate() == 0
-        old.environment = {}
-        with closing(old.start().client()) as client:
-            assert client.get("/file").body == data
-        assert "node_outdated" not in run(new, "status", "--json")
-        late = add_released().launch()
-        assert not late.wait_ready()
-        assert {"postgres": "created by a newer CallFS", "redis": "has format '8'"}[kind] in late.tail()
 
 
 def test_slow_statistics_leave_the_node_ready(tmp_path, settings):

@@ -1,14 +1,13 @@
 """Encryption on a cluster of real nodes."""
 
 import os
-import sys
 from contextlib import closing
 
 import pytest
 
 from tests.acceptance.conftest import shown_on_failure
 from tests.support.cluster import running_cluster
-from tests.support.daemon import SERVER, callfs
+from tests.support.daemon import callfs
 from tests.support.damage import flip
 from tests.support.encryption import enable, encryption, files_with, install_keys, keygen
 from tests.support.raftcluster import RaftCluster
@@ -34,12 +33,11 @@ def check(nodes, files):
         assert {path: node.client().content(path) for path in files} == files
 
 
-def test_a_raft_cluster_is_upgraded_and_then_encrypted(tmp_path, request):
+def test_a_raft_cluster_is_encrypted(tmp_path, request):
     with closing(RaftCluster(tmp_path, SETTINGS)) as cluster:
         first, second, third = nodes = cluster.nodes
         for node in nodes:
             shown_on_failure(request, node)
-        third.launcher = (sys.executable, "-m", "tests.support.older_daemon", "6")
         install_keys(saved := keygen(tmp_path / "saved.keys"), *nodes)
         cluster.start()
         files = write_files(first, "/before")
@@ -47,10 +45,8 @@ def test_a_raft_cluster_is_upgraded_and_then_encrypted(tmp_path, request):
         def try_enable(status):
             return encryption(first, "enable", "--saved-copy", str(saved), status=status)
 
-        assert "until all nodes of the cluster are upgraded" in try_enable(1)
         assert third.terminate() == 0
         assert "node node-3: cannot reach the daemon" in try_enable(1)
-        third.launcher = SERVER
         install_keys(keygen(tmp_path / "other.keys"), third)
         third.start()
         eventually(
@@ -58,7 +54,7 @@ def test_a_raft_cluster_is_upgraded_and_then_encrypted(tmp_path, request):
                 callfs("encryption", "enable", "--saved-copy", str(saved), "-c", str(first.config_path)).returncode
                 == 2
             ),
-            what="the end of the upgrade",
+            what="the return of the node",
         )
         assert "all nodes need the same key file" in try_enable(2)
         assert not any(b'"version": 2' in (node.root / "identity.json").read_bytes() for node in nodes)

@@ -3,17 +3,13 @@
 import json
 import shutil
 import signal
-import subprocess
-import sys
 from contextlib import closing
 
 import pytest
 
-from callfs.metadata.redis.records import LATEST_FORMAT
 from tests.backends.s3.support import new_prefix
 from tests.support.daemon import callfs
 from tests.support.encryption import enable, encryption, files_with, install_keys, keygen
-from tests.support.releases import extract_release
 from tests.support.s3 import shared_server
 from tests.support.waiting import eventually
 
@@ -182,25 +178,3 @@ def test_the_bucket_is_marked_and_converted(start_daemon, bucket, saved, tmp_pat
     )
     node.restart()
     assert json.loads(objects(bucket)["callfs-store"])["fingerprints"].keys() == {"1", "2"}
-
-
-@pytest.mark.full
-def test_the_last_release_refuses_an_encrypted_store(start_daemon, small_files, saved, tmp_path):
-    code = extract_release(tmp_path, "0.3.0")
-    node = start_daemon(small_files)
-    enable(saved, node)
-    node.client().stored("/file", MARKER)
-    assert node.terminate() == 0
-    blobs = node.blobs()
-    del node.settings["encryption"]
-    (empty := tmp_path / "empty").mkdir()
-    for root in (node.root, empty):
-        node.write_config({"backend": {"localfs_root_path": str(root)}})
-        for command in (["server"], ["fsck", "--remove-lost"]):
-            arguments = [sys.executable, "-m", "callfs", *command, "-c", str(node.config_path)]
-            result = subprocess.run(arguments, cwd=code, capture_output=True, text=True, timeout=30, check=False)
-            text = result.stdout + result.stderr
-            assert result.returncode == 1, text
-            refusals = ("layout version 2", "newer CallFS", f"has format '{LATEST_FORMAT}'")
-            assert any(each in text for each in refusals), text
-    assert node.blobs() == blobs

@@ -1,12 +1,15 @@
 """Every protocol records the last use of its key."""
 
 import json
+import sqlite3
 from base64 import b64encode
 from contextlib import closing
 
+import msgspec
 import pytest
 
 from callfs.client import Client
+from callfs.metadata.accounts import KEYS
 from tests.support.caller import Caller, register_ssh_key
 from tests.support.daemon import Daemon, callfs
 from tests.support.s3_api import RawS3, s3_settings
@@ -64,16 +67,20 @@ def test_an_ssh_key(daemon, owner, alice):
     assert eventually(lambda: listed(owner, key_id).last_used_at)
 
 
-def test_the_command_line_after_an_upgrade(start_daemon, format_5_code):
-    daemon = start_daemon(environment={"PYTHONPATH": str(format_5_code)})
+def test_the_command_line(start_daemon):
+    daemon = start_daemon()
 
     def key_list(*options):
         return callfs("key", "-c", str(daemon.config_path), "list", "--user", "alice", *options).stdout.splitlines()
 
     with Client(daemon.origin, daemon.keys["alice"]) as owner:
         old = owner.create_key()
-    daemon.environment.clear()
-    daemon.restart()
+    assert daemon.terminate() == 0
+    with closing(sqlite3.connect(daemon.database)) as database, database:
+        ((value,),) = database.execute("SELECT value FROM records WHERE key = ?", (KEYS.prefix + old.id,))
+        unknown = msgspec.msgpack.encode(msgspec.msgpack.decode(value) | {"is_unused": False})
+        database.execute("UPDATE records SET value = ? WHERE key = ?", (unknown, KEYS.prefix + old.id))
+    daemon.start()
     with Client(daemon.origin, daemon.keys["alice"]) as owner:
         owner.create_key()
         assert [line.split()[-1] for line in key_list("--long")] == ["USED", "unknown", "never"]

@@ -85,10 +85,9 @@ def test_more_memory_ends_the_finding(start_daemon):
 
 
 @pytest.mark.usefixtures("needs_redis")
-def test_every_node_reports_it_including_the_previous_release(tmp_path, released_code):
+def test_every_node_reports_it(tmp_path):
     with running_cluster(tmp_path, "redis", nodes=0) as cluster:
-        older, other, full = cluster.add_node(), cluster.add_node(), cluster.add_node(SMALL_NODE)
-        older.fresh, older.environment = True, {"PYTHONPATH": str(released_code)}
+        _, other, full = cluster.add_node(), cluster.add_node(), cluster.add_node(SMALL_NODE)
         for node in cluster.nodes:
             node.start()
 

@@ -1,10 +1,9 @@
-"""Replicated files of all sizes in a Raft cluster: their log entries, and their exchange with the last release."""
+"""Replicated files of all sizes in a Raft cluster: their log entries, and their exchange between the nodes."""
 
 import re
 
 import pytest
 
-from callfs import __version__
 from tests.acceptance.conftest import ROOMY_LIMITS
 from tests.cluster.transport.certificates import Authority
 from tests.contract.backends import content
@@ -12,7 +11,6 @@ from tests.support.cluster import instance_of
 from tests.support.daemon import Daemon
 from tests.support.http import Client
 from tests.support.raftcluster import RaftCluster, raft_view, running_raft_cluster
-from tests.support.releases import PREVIOUS_RELEASE
 from tests.support.s3_api import RawS3, s3_settings
 
 pytestmark = pytest.mark.slow
@@ -28,10 +26,6 @@ def with_s3(*arguments):
 
 def metrics_of(node):
     return Client((node.host, node.metrics_port), None).request("GET", "/metrics").body.decode()
-
-
-def versions(cluster):
-    return [re.search(r'callfs_build_info\S*\bversion="(.+?)"', metrics_of(node))[1] for node in cluster.nodes]
 
 
 def test_a_write_takes_one_entry(tmp_path):
@@ -57,13 +51,8 @@ def test_a_write_takes_one_entry(tmp_path):
 
 
 @pytest.mark.full
-def test_beside_the_release(tmp_path, released_code):
-    def mixed(*arguments):
-        cluster = RaftCluster(*arguments)
-        cluster.nodes[0].environment = {"PYTHONPATH": str(released_code)}
-        return cluster
-
-    with running_raft_cluster(tmp_path, make=mixed) as cluster:
+def test_each_node_reads_what_the_others_store(tmp_path):
+    with running_raft_cluster(tmp_path) as cluster:
         clients = cluster.clients()
         for policy in ("replicated", "single"):  # single copies make each node read from both others
             if policy == "single":
@@ -100,26 +89,17 @@ class TLSCluster(RaftCluster):
         return Daemon(folder, settings, host=f"127.0.0.{number}", secure=True)
 
 
-def test_a_rolling_upgrade_with_tls(tmp_path, released_code):
-    def released(*arguments):
-        cluster = TLSCluster(*arguments)
-        for node in cluster.nodes:
-            node.environment = {"PYTHONPATH": str(released_code)}
-        return cluster
-
-    with running_raft_cluster(tmp_path, settings={"limits": ROOMY_LIMITS}, make=released) as cluster:
+def test_a_rolling_restart_with_tls(tmp_path):
+    with running_raft_cluster(tmp_path, settings={"limits": ROOMY_LIMITS}, make=TLSCluster) as cluster:
         cluster.whole()
-        assert versions(cluster) == [PREVIOUS_RELEASE] * 3
         old = {f"/old/{size}": content(size) for size in (100, *SIZES)}
         for path, data in old.items():
             cluster.nodes[0].client().stored(path, data)
         leader = cluster.leader()
         first, last = cluster.others(leader)
-        for step, node in enumerate((first, leader, last)):  # the second step is an election between versions
-            node.environment = {}
+        for step, node in enumerate((first, leader, last)):  # the second step is an election
             node.restart()
             cluster.whole()
-            assert versions(cluster).count(__version__) == step + 1
             clients = cluster.clients()
             for number, writer in enumerate(clients):
                 assert {path: writer.content(path) for path in old} == old

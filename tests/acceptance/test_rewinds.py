@@ -8,6 +8,7 @@ from contextlib import suppress
 
 import pytest
 
+from tests.backends.peer.support import AS_PEER
 from tests.backends.s3.support import new_prefix
 from tests.support.advice import follows_advice
 from tests.support.daemon import callfs
@@ -280,7 +281,7 @@ def test_fsck_notices_a_rewind_first_and_an_adopted_blob_is_fenced(start_daemon,
     assert "unclaimed_blob: /lost" in result.stdout
     assert "has lost commits" in callfs("metadata", "export", "-c", str(node.config_path)).stderr
     assert adopt(node) == ["/lost"]
-    peer, headers = node.start().client(None), {"Authorization": f"Bearer {node.internal_secret}"}
+    peer, headers = node.start().client(None), {"Authorization": f"Bearer {node.internal_secret}", **AS_PEER}
     assert peer.request("DELETE", f"/v1/internal/blobs/{node.blob_of(b'lost').name}", b"", headers).status == 204
     assert node.client().content("/lost") == b"lost"
 

@@ -5,7 +5,6 @@ from contextlib import closing
 
 import pytest
 
-from callfs.web.routing import Access
 from tests.acceptance.tokens.test_requests import HANDSHAKE
 from tests.support import sftp, tus
 from tests.support.route_table import declared_routes
@@ -33,7 +32,7 @@ def test_http(strict):
     link = admin.link(FILE).json()["token"]
     answers = {}
     for entry in declared_routes():
-        if "{path}" in entry.pattern and entry.access is not Access.INTERNAL:
+        if "{path}" in entry.pattern and not entry.access.is_internal:
             target = entry.pattern.replace("/{path}", ENCODED).replace("{token}", link).replace("{index}", "0")
             for method in set(entry.methods) - {"HEAD", "OPTIONS"}:
                 answers[method, target] = admin.request(method, target, None, HANDSHAKE if "/ws/" in target else {})

@@ -9,11 +9,10 @@ import pytest
 from click.testing import CliRunner
 
 from callfs.cli import main
-from callfs.client import AsyncClient, BadRequest, Client, Device, NotFound
+from callfs.client import AsyncClient, Client, Device, NotFound
 from tests.acceptance.test_permission_matrix import CHANGE_FILE, EVERYTHING, link, own_directory, succeeded
 from tests.support.caller import Caller
 from tests.support.daemon import Daemon
-from tests.support.releases import extract_release
 from tests.support.s3_api import s3_client, s3_settings
 from tests.support.sftp import sftp_settings
 from tests.support.tokens import key_id, sign, signing_key
@@ -223,31 +222,3 @@ def test_a_wrong_limit_never_means_everybody(node, files):
         for query in ("trash_new=true", "user=alice&renames=false"):
             assert alice.request("POST", f"/v1/rollback/wrong?to=2001-01-01&{query}", b"").status == 400
     assert files.read("/wrong/f") == b"new"
-
-
-@pytest.mark.tools
-def test_the_previous_release_refuses_and_its_changes_are_unknown(tmp_path):
-    environment = {"PYTHONPATH": str(extract_release(tmp_path, "0.5.0"))}
-    with closing(Daemon(tmp_path, fresh=True, environment=environment)) as node:
-        with Client(node.start().origin, node.keys["carol"]) as files:
-            files.set_policy("/", history=KEEP)
-            for name in ("written", "deleted", "moved", "superseded", "later"):
-                files.write(f"/d/{name}", b"original")
-            key, to = files.create_key(), now()
-            for name in ("written", "superseded"):
-                files.write(f"/d/{name}", b"unknown")
-            files.remove("/d/deleted")
-            files.move("/d/moved", "/d/moved.locked")
-            for limit in ({"user": "bob"}, {"key_id": key.id}):
-                with pytest.raises(BadRequest):
-                    files.rollback("/d", to, **limit)
-            assert [item.device for item in files.history("/d/written")] == [None]
-        node.terminate()
-        node.environment.clear()
-        with Client(node.start().origin, node.keys["carol"]) as files, Client(node.origin, key.key) as laptop:
-            files.write("/d/superseded", b"edit")
-            laptop.write("/d/later", b"junk")
-            steps = files.rollback("/d", to, key_id=key.id, trash_new=True).steps
-            found = {step.path[3:]: "not recorded" in (step.problem or "") for step in steps}
-            assert found == {"written": True, "deleted": True, "moved": True, "later": False}
-            assert (files.read("/d/later"), files.read("/d/written")) == (b"original", b"unknown")

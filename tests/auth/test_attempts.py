@@ -23,7 +23,6 @@ from callfs.errors import (
     PermissionDenied,
     RateLimited,
     ServerBusy,
-    ServiceUnavailable,
 )
 from callfs.fs.accounts import codes
 from callfs.fs.accounts.invitations import INVITATION_SECONDS
@@ -31,8 +30,7 @@ from callfs.fs.accounts.keys import SESSION_SECONDS, NewKey, SessionTerms
 from callfs.fs.accounts.second_factors import FIRST_DELAY_SECONDS, FREE_FAILURES, MAX_DELAY_SECONDS
 from callfs.fs.accounts.writer import CALLER
 from callfs.metadata.accounts import USERS
-from callfs.metadata.export_format import TableRecord, feature_of
-from callfs.metadata.features import Feature
+from callfs.metadata.export_format import TableRecord
 from callfs.offline.keys import NO_KEYS
 from callfs.offline.saved_secrets import secret_problems
 from callfs.telemetry.metrics import Metrics
@@ -219,19 +217,6 @@ class TestSecondFactor(SignInCase):
         await self.login(self.code())
         self.factors.masters = [b"new secret"]
         assert await self.login(self.code(1))
-
-    async def test_older_nodes_prevent_factors_and_invitations(self):
-        assert feature_of(await self.record()) == Feature.FORMAT_3
-        with mock.patch.object(self.store, "supports", lambda feature: feature < Feature.FORMAT_4, create=True):
-            await self.refused(
-                ServiceUnavailable, self.factors.enable("dora", await self.dora(), SECRET, self.code())
-            )
-            await self.refused(ServiceUnavailable, self.invitations.issue("dora"))
-            assert await self.login()
-        await self.invitations.issue("dora")
-        assert feature_of(await self.record()) == Feature.FORMAT_4
-        await self.enable()
-        assert feature_of(await self.record()) == Feature.FORMAT_4
 
 
 class TestInvitations(SignInCase):

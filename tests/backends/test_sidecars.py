@@ -1,15 +1,12 @@
 """The format of sidecars, and their life cycle on disk and in a bucket."""
 
 import hashlib
-import importlib.util
-import sys
 import zlib
 from typing import Any
 
 import pytest
 from twisted.trial.unittest import TestCase
 
-from callfs.backends import sidecars
 from callfs.backends.sidecars import CHUNK_BYTES, BlobHasher, parse_sidecar
 from tests.backends.s3.support import make_s3, wall_clock
 from tests.backends.support import make_local, new_folder
@@ -34,13 +31,6 @@ def test_stored_format(step: int) -> None:
     crcs = [zlib.crc32(DATA[start : start + CHUNK_BYTES]).to_bytes(4) for start in range(0, len(DATA), CHUNK_BYTES)]
     body = b"CFSSUM01" + len(DATA).to_bytes(8) + SHA256 + b"".join(crcs)
     assert sidecar_of(DATA, step) == body + zlib.crc32(body).to_bytes(4)
-
-
-def test_zlib_is_used_without_anycrc(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(sys.modules, "anycrc", None)
-    fallback = importlib.util.module_from_spec(sidecars.__spec__)
-    sidecars.__spec__.loader.exec_module(fallback)
-    assert fallback.crc32 is zlib.crc32
 
 
 def test_damaged_sidecar_is_ignored() -> None:

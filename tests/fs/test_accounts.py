@@ -19,7 +19,6 @@ from callfs.errors import (
     NotFound,
     PermissionDenied,
     RateLimited,
-    ServiceUnavailable,
 )
 from callfs.fs import users
 from callfs.fs.accounts import groups, keys
@@ -30,8 +29,6 @@ from callfs.metadata import accounts as account_records
 from callfs.metadata.accounts import KEYS, SESSIONS, Identity, User
 from callfs.metadata.commands import LockPath, WriteRecords
 from callfs.metadata.decisions.tree.lock_records import read_locks_of_user
-from callfs.metadata.export_format import TableRecord, feature_of
-from callfs.metadata.features import Feature
 from callfs.model import Level, Principal
 from callfs.ssh_keys import parse_public_key
 from callfs.telemetry.metrics import Metrics
@@ -338,13 +335,6 @@ class TestCache(AccountCase):
             for path in ("/metrics", "/v1/whoami", "/v1/uploads/some-upload"):
                 assert await self.sign_in(ALICES_KEY, path) == ALICE
 
-    async def test_rolling_upgrade(self):
-        with mock.patch.object(self.store, "supports", return_value=False, create=True):
-            assert await self.sign_in(ALICES_KEY) == ALICE
-            assert list(await self.accounts.all()) == sorted(each.user for each in USERS)
-            await self.refused(ServiceUnavailable, self.sign_in(UNKNOWN_KEY))
-            await self.refused(ServiceUnavailable, self.accounts.add("dora"))
-
 
 class TestSshKeys(AccountCase):
     PUBLIC = parse_public_key(public_line("laptop"))
@@ -422,15 +412,6 @@ class TestSshKeys(AccountCase):
         assert await self.find("alice", self.UNKNOWN, "192.0.2.2") is None
         assert await self.find("alice") == principal
         await self.clock.advance_stepwise((MAX_WAITING + 2) * MISS_SECONDS)
-
-    async def test_only_ssh_keys_need_format_4(self):
-        with mock.patch.object(self.store, "supports", lambda feature: feature < Feature.FORMAT_4, create=True):
-            await self.refused(ServiceUnavailable, self.register("alice"))
-            await self.accounts.keys.create("alice", label="ssh_fingerprint")
-        assert not any(b"ssh_keys" in value for _, value in await self.store.records("user/", "user0"))
-        await self.register("alice")
-        records = [TableRecord(key=each.key, value=each.data) for each in await self.accounts.keys.of_user("alice")]
-        assert [feature_of(each) for each in records] == [Feature.FORMAT_3, Feature.FORMAT_4]
 
 
 class TestNames(AccountCase):

@@ -3,7 +3,7 @@
 import pytest
 from twisted.internet.defer import CancelledError, Deferred, succeed
 
-from callfs.errors import CursorExpired, MetadataUnavailable, ServiceUnavailable
+from callfs.errors import CursorExpired, MetadataUnavailable
 from callfs.fs.changes import feed as feed_module
 from callfs.fs.changes.feed import ChangeFeed
 from callfs.fs.changes.tail import POLL_SECONDS
@@ -149,14 +149,6 @@ class TestReading(FeedCase):
         await self.put("/first/public")
         gate.callback(None)
         assert "/vault/secret" not in [each.path for each in (await reading).events]
-
-    async def test_unavailable_during_a_rolling_upgrade(self):
-        self.store.inner.version = 5
-        for read in (self.feed.present(ALICE, "/"), self.feed.read(ALICE, "/", self.start)):
-            with pytest.raises(ServiceUnavailable):
-                await read
-        await self.trim()
-        assert not self.counted.calls["apply"]
 
 
 class TestTrimming(FeedCase):

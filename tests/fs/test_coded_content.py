@@ -35,7 +35,7 @@ from callfs.storage.context import REPORT_INTERVAL_SECONDS
 from callfs.storage.placement.rules import backend_of
 from callfs.storage.settings import ErasureSettings
 from callfs.web.semantics.representation import erasure_tolerance
-from tests.support.engine import ALICE, NODE, Feed, read_all, settled, upload
+from tests.support.engine import ALICE, NODE, Feed, read_all, redeem, settled, upload
 from tests.support.nodes import NODES, SECOND, THIRD, NodesCase
 
 CODED = Coding()
@@ -172,9 +172,9 @@ class TestCodedFiles(CodedCase):
         await self.put_at(NODE, "/f", CONTENT, coding=CODED)
         link = await self.filesystem.links.issue(ALICE, "/f", 60)
         self.network.down = {SECOND, THIRD}
-        await self.refused(InsufficientShards, self.filesystem.redeem_link(link.token))
+        await self.refused(InsufficientShards, redeem(self.filesystem, link.token))
         self.network.down = set()
-        assert await read_all(await self.filesystem.redeem_link(link.token)) == CONTENT
+        assert await read_all(await redeem(self.filesystem, link.token)) == CONTENT
 
     async def test_copies(self) -> None:
         """From shards to a backend, and back."""

@@ -63,11 +63,3 @@ class TestConfinedWrites(EngineCase):
         conditions = await self.filesystem.session(ALICE).confine("/d/new", "/d", NO_PRECONDITIONS)
         await self.move("/d", "/e")
         await self.refused(Conflict, self.filesystem.session(ALICE).create_directory("/d/new", conditions))
-
-    async def test_writes_succeed_during_a_rolling_upgrade(self):
-        self.store.inner.version = 5
-        await self.directory("/d", 0o700)
-        upload = self.upload(lambda: self.directory("/other", 0o755))
-        assert (await self.filesystem.session(ALICE).write("/d/f", *upload)).created
-        conditions = await self.filesystem.session(ALICE).confine("/d/new", "/d", NO_PRECONDITIONS)
-        assert (await self.filesystem.session(ALICE).create_directory("/d/new", conditions)).created

@@ -9,7 +9,6 @@ from callfs.fs.drive_session import DriveSession
 from callfs.fs.handles.table import OpenMode
 from callfs.fs.types import MoveRequest
 from callfs.metadata.commands import AttributeChanges
-from callfs.metadata.features import Feature
 from callfs.model import Level
 from tests.support.engine import ADMIN, ALICE, BOB, as_write
 from tests.support.handles import EDIT, LARGE, NEW, HandlesCase
@@ -102,11 +101,6 @@ class TestLimitedByKey(HandlesCase):
             await drive.refresh_lock("/box/a", tokens, 3600)
         await self.advance(3000)
         await self.denied(drive.refresh_lock("/box/a", tokens, 3600), drive.save("/box/a", *as_write(b"late")))
-
-    async def test_during_an_upgrade_nothing_is_accepted_that_cannot_be_published(self):
-        self.patch(self.store, "supports", lambda feature: feature is not Feature.FORMAT_5)
-        await self.send("/box/a.tmp", b"")
-        await self.has_no_power("/box/a.tmp")
 
     async def test_closed_content_is_final_even_if_a_reader_keeps_the_file_open(self):
         handle = await self.table.open("/box/a", NEW)

@@ -5,7 +5,6 @@ from callfs.fs.deliveries import FILE_SECONDS
 from callfs.fs.write.spec import Source, WriteSpec
 from callfs.fs.write_locks import lock_path
 from callfs.metadata.decisions.namespace.grants import SetAccess
-from callfs.metadata.features import Feature
 from callfs.model import Level, Preconditions
 from tests.support.engine import ADMIN, ALICE, EngineCase
 
@@ -60,11 +59,6 @@ class TestDriveSession(EngineCase):
         written = await self.fill()
         assert written.created
         await self.refused(PermissionDenied, self.drive.remove_placeholder(written.inode, ()))
-
-    async def test_no_placeholder_is_created_during_an_upgrade(self):
-        self.patch(self.store, "supports", lambda feature: feature < Feature.FORMAT_5)
-        await self.refused(PermissionDenied, self.drive.create_placeholder("/g", WriteSpec()))
-        assert await self.store.get("/g") is None
 
     async def test_a_refresh_needs_the_permission_to_create(self):
         token = (await self.drive.lock("/f", 60)).lock.token

@@ -28,7 +28,6 @@ from callfs.metadata.history.policy import HistoryPolicy
 from callfs.model import Instance, Principal
 from callfs.runtime.threads import SynchronousRunner
 from callfs.storage.finding_codes import SUMMARIES, Code, Kind, about
-from callfs.storage.finding_format import EncodedFinding
 from callfs.storage.findings import Finding, Gap, Verdict, verdict_of
 from callfs.storage.placement.assessment import FINDINGS
 from callfs.telemetry.metrics import Metrics
@@ -167,7 +166,7 @@ def test_a_backup_without_s3_is_not_whole() -> None:
 
 class TestWatch(CodedCase):
     def inspector_of(self, fields):
-        """Return an inspector whose nodes report ``fields[node]``, or else what 0.3.0 reports."""
+        """Return an inspector whose nodes report ``fields[node]``, or else nothing."""
 
         async def report(node):
             return SelfReport(node, "", self.now(), **fields.get(node, {}))
@@ -181,7 +180,6 @@ class TestWatch(CodedCase):
             found = (await inspector.assess()).findings
             assert "backup" in [each.alarm for each in found]
             fields.clear()
-        assert any(each.code is Code.NODE_OUTDATED and each.subject.name == SECOND for each in found)
 
     async def test_a_shared_machine_is_advisory_until_a_file_depends_on_it(self):
         inspector = self.inspector_of({NODE: {"machine": "1"}, SECOND: {"machine": "1"}, THIRD: {"machine": "2"}})
@@ -204,7 +202,7 @@ class TestWatch(CodedCase):
         reports = NodeReports(Config(), self.context_of(clock=clock), None, None, None, SynchronousRunner(), None)
         self.patch(reports, "_checks", lambda _: [(DISK, scan, 6 * 3600)])
         for expected in (["unknown"], ["unknown"], ["warning"], ["warning"], [], [], []):
-            assert [each.decode().severity for each in (await reports.own(True, True)).findings] == expected
+            assert [each.severity for each in (await reports.own(True, True)).findings] == expected
             clock.advance(150)
 
     def test_each_round_of_the_notifier_gets_fresh_checks(self):
@@ -217,7 +215,7 @@ class TestWatch(CodedCase):
 
         class Reports:
             async def own(self, *_):
-                return SelfReport(NODE, "", context.now(), list(map(EncodedFinding.of, context.alarms.findings())))
+                return SelfReport(NODE, "", context.now(), context.alarms.findings())
 
             async def of_peer(self, node, *_):
                 return SelfReport(node.id, "", context.now())

@@ -22,7 +22,7 @@ from callfs.storage.settings import JanitorSettings
 from tests.contract.history_model import Run, check_indexes
 from tests.support import unguarded
 from tests.support.commands import Commands
-from tests.support.engine import ADMIN, ALICE, BOB, DAY_SECONDS, NODE, EngineCase, read_all
+from tests.support.engine import ADMIN, ALICE, BOB, DAY_SECONDS, NODE, EngineCase, read_all, redeem
 from tests.tiers import sized
 
 DAY = int(DAY_SECONDS)
@@ -239,7 +239,7 @@ class TestVisibility(HistoryCase):
         assert [each.path async for each in links.usable_links(key)] == [None]
         assert (await self.filesystem.session(CARL).list_page("/", recursive=True)).entries == []
         await self.history.restore(ALICE, "/d")
-        assert await read_all(await self.filesystem.redeem_link(issued.token)) == b"content"
+        assert await read_all(await redeem(self.filesystem, issued.token)) == b"content"
         assert await self.content("/d/e/f", CARL) == b"content"
 
     async def test_a_link_never_serves_an_unrelated_file(self):
@@ -253,7 +253,7 @@ class TestVisibility(HistoryCase):
         for item in (draft, deleted):
             await self.history.restore(ALICE, "/f", item.version, overwrite=True)
             await self.refused(LinkNotFound, self.filesystem.links.find(second.token))
-        assert await read_all(await self.filesystem.redeem_link(first.token)) == b"deleted"
+        assert await read_all(await redeem(self.filesystem, first.token)) == b"deleted"
 
     async def test_a_very_deep_private_directory_protects_its_history(self):
         deep = "/team" + "/d" * 100

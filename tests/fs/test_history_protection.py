@@ -105,10 +105,9 @@ class TestSpace(PurgeCase):
         with pytest.raises(InsufficientStorage) as reworded:
             check_limits([], is_full=True)
         reworded.value.message = "other words"
-        of_0_6_0 = InsufficientStorage("there are too many locks; release some, or wait until they expire")
         asked, command = [], SimpleNamespace(needs_space=False, principal=DAVE)
         requests = unguarded.space_requests(lambda data: asked.append(data) or succeed(b"refused"), reactor, 60)
-        for error, count in ((reworded.value, 0), (of_0_6_0, 0), (InsufficientStorage("full"), 1)):
+        for error, count in ((reworded.value, 0), (InsufficientStorage("full"), 1)):
             outcome = encode_error(error)
             apply = requests.retrying(lambda each, outcome=outcome: maybeDeferred(decode_outcome, each, outcome))
             await self.refused(InsufficientStorage, apply(command))

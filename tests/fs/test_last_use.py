@@ -4,7 +4,6 @@ from callfs.errors import MetadataUnavailable
 from callfs.fs.accounts.last_use import INTERVAL_SECONDS, RETRY_SECONDS
 from callfs.metadata.accounts import KEYS, REVISION_NAME, REVISIONS
 from callfs.metadata.commands import WriteRecords
-from callfs.metadata.features import Feature
 from tests.support.engine import ALICE, EngineCase
 
 
@@ -43,9 +42,3 @@ class TestLastUse(EngineCase):
         assert [(await self.use()).last_used_at for _ in range(2)] == [None, None]
         await self.advance(RETRY_SECONDS)
         assert (await self.use()).last_used_at == self.now()
-
-    async def test_nothing_is_known_while_a_cluster_has_older_nodes(self):
-        self.patch(self.store, "supports", lambda feature: feature < Feature.FORMAT_6)
-        self.key_id = (await self.filesystem.accounts.keys.create("alice")).id
-        key = await self.use()
-        assert (key.last_used_at, key.is_unused) == (None, False)

@@ -12,6 +12,7 @@ from callfs.fs.types import MoveRequest
 from callfs.metadata.buckets.versions import SetVersioning
 from callfs.metadata.commands import AttributeChanges, Purge, PurgeReason, SetDirectory
 from callfs.metadata.decisions.namespace.grants import SetAccess
+from callfs.metadata.history import authors
 from callfs.model import Level
 from callfs.sharing import Sharing
 from tests.fs.limited_rollback import LAPTOP, MEMBER, OWNER, PHONE, LimitedRollbackCase
@@ -57,6 +58,21 @@ class TestOthersWork(Case):
             "/s/deleted": "ben deleted it later",
             "/s/other": "ben moved it later",
         }
+
+    async def test_changes_without_a_recorded_key_stay_and_are_reported(self):
+        with mock.patch.object(authors, "CONFIGURED", authors.UNKNOWN):
+            to = await self.originals("written", "deleted", "moved", "superseded", "later")
+            for name in ("written", "superseded"):
+                await self.put(f"/s/{name}", b"unknown", OWNER)
+            await self.remove("/s/deleted", OWNER)
+            await self.rename("/s/moved", "/s/moved.locked", OWNER)
+            assert [item.retained.credential for item in await self.listed()] == [authors.UNKNOWN] * 3
+        await self.put("/s/superseded", b"edit", PHONE)
+        await self.put("/s/later", b"junk", LAPTOP)
+        found = {step.path[3:]: "not recorded" in (step.problem or "") for step in await self.steps(to)}
+        assert found == {"written": True, "deleted": True, "moved": True, "later": False}
+        files = await self.files()
+        assert (files["later"], files["written"]) == ("later", "unknown")
 
     async def test_a_file_that_is_moved_while_its_return_is_queued_stays(self):
         to = await self.originals("a")

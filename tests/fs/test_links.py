@@ -5,7 +5,7 @@ import base64
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from twisted.internet.defer import CancelledError, gatherResults
+from twisted.internet.defer import gatherResults
 
 from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import (
@@ -22,7 +22,17 @@ from callfs.fs.links.tokens import LinkTokens, parse_token, token_hash
 from callfs.fs.types import MoveRequest, OpenFile
 from callfs.metadata.commands import AttributeChanges
 from callfs.model import Link, Principal
-from tests.support.engine import ADMIN, ALICE, BOB, START_AT, EngineCase, outcome, read_all, settled, started
+from tests.support.engine import (
+    ADMIN,
+    ALICE,
+    BOB,
+    START_AT,
+    EngineCase,
+    outcome,
+    read_all,
+    redeem,
+    started,
+)
 
 CAROL = Principal("carol", is_admin=True)
 ALPHABET = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
@@ -130,10 +140,10 @@ class TestRedeem(LinkCase):
     async def test_once(self) -> None:
         """A link gives the file once."""
         token = await self.issue()
-        opened = await self.filesystem.redeem_link(token)
+        opened = await redeem(self.filesystem, token)
         assert opened.inode.path == "/f"
         assert await read_all(opened) == b"content"
-        await self.refused(LinkUsed, self.filesystem.redeem_link(token))
+        await self.refused(LinkUsed, redeem(self.filesystem, token))
         await self.refused(LinkUsed, self.filesystem.links.find(token))
         assert self.backend.readers == set()
 
@@ -142,7 +152,7 @@ class TestRedeem(LinkCase):
         content = bytes(CHUNK_BYTES + 1)  # a smaller file is closed as soon as it is opened
         await self.put("/f", content)
         token = await self.issue()
-        results = await gatherResults([started(outcome(self.filesystem.redeem_link(token))) for _ in range(50)])
+        results = await gatherResults([started(outcome(redeem(self.filesystem, token))) for _ in range(50)])
         winners = [result for result in results if isinstance(result, OpenFile)]
         assert len(winners) == 1
         assert {type(result) for result in results} == {OpenFile, LinkUsed}
@@ -154,7 +164,7 @@ class TestRedeem(LinkCase):
         token = await self.issue()
         for _ in range(3):
             assert (await self.filesystem.links.find(token)).inode.path == "/f"
-        assert await read_all(await self.filesystem.redeem_link(token)) == b"content"
+        assert await read_all(await redeem(self.filesystem, token)) == b"content"
 
     async def test_expired(self) -> None:
         """A link ends at its instant, not before."""
@@ -163,13 +173,13 @@ class TestRedeem(LinkCase):
         await self.filesystem.links.find(token)
         await self.advance(0.1)
         await self.refused(LinkExpired, self.filesystem.links.find(token))
-        await self.refused(LinkExpired, self.filesystem.redeem_link(token))
+        await self.refused(LinkExpired, redeem(self.filesystem, token))
 
     async def test_expired_while_opening(self) -> None:
         """The command decides about the time as well."""
         token = await self.issue(seconds=60)
         self.backend.steps.hold("open")
-        redeeming = started(self.filesystem.redeem_link(token))
+        redeeming = started(redeem(self.filesystem, token))
         redeemed = outcome(redeeming)
         self.clock.rightNow += 60
         self.backend.steps.release("open")
@@ -196,10 +206,10 @@ class TestRedeem(LinkCase):
         ]
         for state in range(2):
             for text in forged:
-                await self.refused(LinkNotFound, self.filesystem.redeem_link(text))
+                await self.refused(LinkNotFound, redeem(self.filesystem, text))
                 await self.refused(LinkNotFound, self.filesystem.links.find(text))
             if state == 0:
-                await read_all(await self.filesystem.redeem_link(token))
+                await read_all(await redeem(self.filesystem, token))
 
     async def test_follows_the_file(self) -> None:
         """A link follows a rename, and gives the content that the file has then."""
@@ -207,7 +217,7 @@ class TestRedeem(LinkCase):
         await self.filesystem.session(ALICE).move(MoveRequest(source="/f", destination="/g"))
         await self.put("/g", b"new")
         await self.put("/f", b"another file")
-        opened = await self.filesystem.redeem_link(token)
+        opened = await redeem(self.filesystem, token)
         assert opened.inode.path == "/g"
         assert await read_all(opened) == b"new"
 
@@ -221,10 +231,10 @@ class TestRedeem(LinkCase):
             await self.change(closed, mode=0o600)
             for who in (BOB, ADMIN, CAROL):
                 await self.refused(LinkNotFound, self.filesystem.links.find(links[who]))
-                await self.refused(LinkNotFound, self.filesystem.redeem_link(links[who]))
+                await self.refused(LinkNotFound, redeem(self.filesystem, links[who]))
             assert (await self.filesystem.links.find(links[ALICE])).inode.path == "/d/f"
             await self.change(closed, mode=opened)
-        assert await read_all(await self.filesystem.redeem_link(links[BOB])) == b"secret"
+        assert await read_all(await redeem(self.filesystem, links[BOB])) == b"secret"
 
     async def change(self, path: str, mode: int) -> None:
         """Alice changes who may read something."""
@@ -235,20 +245,20 @@ class TestRedeem(LinkCase):
         """After a delete the link is unknown, also when another file takes the path."""
         token = await self.issue()
         await self.filesystem.session(ALICE).remove("/f")
-        await self.refused(LinkNotFound, self.filesystem.redeem_link(token))
+        await self.refused(LinkNotFound, redeem(self.filesystem, token))
         await self.put("/f", b"another")
-        await self.refused(LinkNotFound, self.filesystem.redeem_link(token))
+        await self.refused(LinkNotFound, redeem(self.filesystem, token))
         await self.refused(LinkNotFound, self.filesystem.links.find(token))
 
     async def test_file_goes_while_it_is_opened(self) -> None:
         """A file that goes between opening and using up: unknown, and nothing stays open."""
         token = await self.issue()
-        self.store.steps.hold("ConsumeLink")
-        arrival = self.store.steps.arrival("ConsumeLink")
-        redeeming = started(self.filesystem.redeem_link(token))
+        self.store.steps.hold("ClaimLink")
+        arrival = self.store.steps.arrival("ClaimLink")
+        redeeming = started(redeem(self.filesystem, token))
         await arrival
         await self.filesystem.session(ALICE).remove("/f")
-        self.store.steps.release("ConsumeLink")
+        self.store.steps.release("ClaimLink")
         await self.refused(LinkNotFound, redeeming)
         assert self.backend.readers == set()
 
@@ -256,29 +266,16 @@ class TestRedeem(LinkCase):
         """A file that can't be read just now leaves the link unused."""
         token = await self.issue()
         self.backend.steps.fail("open", PeerUnavailable("down"))
-        await self.refused(PeerUnavailable, self.filesystem.redeem_link(token))
-        assert await read_all(await self.filesystem.redeem_link(token)) == b"content"
+        await self.refused(PeerUnavailable, redeem(self.filesystem, token))
+        assert await read_all(await redeem(self.filesystem, token)) == b"content"
 
     async def test_store_down(self) -> None:
         """A store that can't use the link up leaves it, and nothing stays open."""
         token = await self.issue()
-        self.store.steps.fail("ConsumeLink", MetadataUnavailable("down"))
-        await self.refused(MetadataUnavailable, self.filesystem.redeem_link(token))
+        self.store.steps.fail("ClaimLink", MetadataUnavailable("down"))
+        await self.refused(MetadataUnavailable, redeem(self.filesystem, token))
         assert self.backend.readers == set()
-        assert await read_all(await self.filesystem.redeem_link(token)) == b"content"
-
-    async def test_client_gone(self) -> None:
-        """A client that goes while its link is used up leaves nothing open."""
-        token = await self.issue()
-        self.store.steps.hold("ConsumeLink")
-        arrival = self.store.steps.arrival("ConsumeLink")
-        redeeming = started(self.filesystem.redeem_link(token))
-        await arrival
-        redeeming.cancel()
-        await self.refused(CancelledError, redeeming)
-        assert self.backend.readers == set()
-        self.store.steps.release("ConsumeLink")
-        await settled(lambda: self.store.steps.passed["applied ConsumeLink"] == 1)
+        assert await read_all(await redeem(self.filesystem, token)) == b"content"
 
 
 class TestSecrets(LinkCase):

@@ -12,9 +12,10 @@ from callfs.errors import CallFSError
 from callfs.fs import history_items, history_shortlist, subtree_ids
 from callfs.fs.history import ways_in
 from callfs.fs.links import shared
-from callfs.metadata.features import Feature
-from callfs.metadata.history import lineage
+from callfs.metadata.decisions.namespace import rename
+from callfs.metadata.history import authors, lineage
 from callfs.metadata.history.items import Kind
+from callfs.metadata.history.lineage import NO_LINEAGE
 from callfs.model import Level
 from tests.fs.test_history import CARL, HistoryCase
 from tests.support import unguarded
@@ -149,8 +150,12 @@ class TestListCosts(HistoryCase):
         await self.deleted("/own", ALICE)
         await self.check(self.deleted, listing, (["/d/gone"], ["/d/gone"], ["/own"]))
 
-    async def test_trash_of_a_directory_that_moved_before_format_4(self):
-        with mock.patch.object(self.store.inner, "version", Feature.FORMAT_3):
+    async def test_trash_of_a_directory_that_moved_without_a_lineage(self):
+        with (
+            mock.patch.object(authors, "CONFIGURED", authors.UNKNOWN),
+            mock.patch.object(rename, "track_move", return_value=(NO_LINEAGE, ())),
+            mock.patch.object(rename, "trace_departure", return_value=()),
+        ):
             await self.link("/old/gone", 7200)
             await self.remove("/old/gone")
             await self.grant("/old", "user:carl", Level.WRITE)

@@ -13,7 +13,6 @@ from callfs.fs.buckets.multipart import MultipartUploads
 from callfs.fs.write.publisher import Publisher
 from callfs.fs.write.spec import Coding, ExpectedDigest, WriteSpec
 from callfs.metadata.buckets.multipart import UploadState
-from callfs.metadata.features import Feature
 from callfs.metadata.system_attributes import ETAG
 from callfs.model import NO_PRECONDITIONS
 from callfs.runtime.periodic_job import PeriodicJob
@@ -86,10 +85,6 @@ class TestParts(NodesCase):
         digests = (ExpectedDigest("sha256", hashlib.sha256(DATA).digest()),)
         await self.refused(ChecksumMismatch, self.add(OTHER, digests=digests))
         await self.completes_as(DATA, await self.add(digests=digests))
-
-    async def test_older_nodes_get_a_sha256(self):
-        self.store.supports = lambda feature: feature < Feature.FORMAT_5
-        assert not is_crc_digest((await self.add()).blob.sha256)
 
     async def test_damage_is_refused_and_healed(self):
         part = await self.add()

@@ -19,7 +19,6 @@ from callfs.errors import (
 from callfs.fs.types import OpenFile
 from callfs.fs.write.spec import WriteSpec
 from callfs.jobs.redundancy.drain import drain_batch
-from callfs.metadata.features import Feature
 from callfs.model import Preconditions
 from tests.support.engine import (
     ADMIN,
@@ -30,6 +29,7 @@ from tests.support.engine import (
     chunks,
     outcome,
     read_all,
+    redeem,
     settled,
     started,
     upload,
@@ -412,15 +412,6 @@ class TestWriting(NodesCase):
         assert await self.read_at(NODE, "/f") == b"content"
         await self.all_named()
 
-    async def test_moved_during_a_rolling_upgrade(self) -> None:
-        """Under the rules of format 2, the write itself follows the file."""
-        self.store.inner.version = Feature.FORMAT_2
-        await self.put_at(SECOND, "/f")
-        await self.moving_write(THIRD)
-        assert await self.places_of("/f") == [self.on(THIRD)]
-        assert await self.read_at(NODE, "/f") == b"new"
-        await self.all_named()
-
     async def test_new_through_all_at_once(self) -> None:
         """Simultaneous PUTs of a new file through three nodes all succeed, whichever of them makes it."""
         bodies = [Feed() for _ in NODES]
@@ -481,7 +472,7 @@ class TestWriting(NodesCase):
 class TestLinks(NodesCase):
     async def redeem(self, name: str, token: str) -> OpenFile:
         """Open the file of a link through a node."""
-        return await self.nodes[name].redeem_link(token)
+        return await redeem(self.nodes[name], token)
 
     async def test_one_winner(self) -> None:
         """A link made on one node and redeemed on all at once has one winner."""

@@ -3,7 +3,6 @@
 import random
 
 from callfs.errors import Conflict, FileNotFound, InsufficientStorage
-from callfs.fs.handles.restarts import REMEMBER_SECONDS, note_replacement
 from callfs.fs.handles.resuming import OVERLAP_BYTES, RESUMABLE_BYTES
 from callfs.fs.handles.table import OpenMode
 from callfs.fs.types import MoveRequest
@@ -302,10 +301,3 @@ class TestResuming(HandlesCase):
         for _ in range(2):
             await self.refused(Conflict, self.send("/new", b"rest", OVERWRITE, len(LARGE)))
         await self.refused(FileNotFound, self.size("/new"))
-
-    async def test_the_record_of_an_older_node_still_guards_the_file(self):
-        await note_replacement(self.filesystem.context, "alice", await self.session.stat("/file"))
-        await self.refused(Conflict, self.send("/file", b"rest", APPEND))
-        self.clock.advance(REMEMBER_SECONDS)
-        await self.send("/file", b"rest", APPEND)
-        assert await self.content("/file") == OLD + b"rest"

@@ -32,7 +32,6 @@ from callfs.jobs.maintenance.fsck_repair import remove_lost_file
 from callfs.jobs.maintenance.upload_results import delete_expired_results
 from callfs.metadata.buckets.multipart import CLAIMS, MAX_PARTS, Claim, PutPart, upload_path
 from callfs.metadata.commands import WriteRecords
-from callfs.metadata.features import Feature
 from callfs.metadata.quotas import with_quota
 from callfs.model import Level, Preconditions, Quota
 from callfs.storage.context import never_rewound
@@ -287,20 +286,12 @@ class TestSharedUploads(EngineCase):
         await self.refused(ServiceUnavailable, request)
         assert await self.sizes() == [2]
 
-    async def test_older_nodes_keep_an_upload_with_its_key_if_that_can_only_append(self):
-        """They would decide the command differently."""
+    async def test_a_token_continues_the_upload_of_its_sub_under_another_key(self):
         token = TokenLimits(path="/", ops=("create",), expires_at=0, max_size=1, sub="eve")
         old, new = (replace(ALICE.with_key(key_id, Level.APPEND), token=token) for key_id in ("old", "new"))
         upload = await self.uploads.create(old, plan(1, "/g", preconditions=Preconditions(if_none_match=("*",))))
         assert await self.uploads.peek(new, upload.id)
-        self.store.supports = lambda feature: feature < Feature.FORMAT_7
-        await self.refused(FileNotFound, self.uploads.peek(new, upload.id))
         assert await self.uploads.peek(old, upload.id)
-
-    def test_older_nodes_make_them_unavailable(self):
-        assert self.uploads.is_available
-        self.store.supports = lambda feature: feature < Feature.FORMAT_5
-        assert not self.uploads.is_available
 
 
 class TestQuotas(EarlyCase):

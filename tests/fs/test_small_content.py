@@ -35,6 +35,7 @@ from tests.support.engine import (
     SteppedBackend,
     chunks,
     read_all,
+    redeem,
     started,
     upload,
 )
@@ -273,7 +274,7 @@ class TestReading(SmallContentCase):
             link = await self.filesystem.links.issue(ALICE, "/f", 60)
             self.store.steps.hold("get_content")
             arrival = self.store.steps.arrival("get_content")
-            opening = started(self.filesystem.redeem_link(link.token))
+            opening = started(redeem(self.filesystem, link.token))
             await arrival
             await self.put("/f", new)
             self.store.steps.release("get_content")
@@ -294,7 +295,7 @@ class TestReading(SmallContentCase):
     async def test_links(self) -> None:
         """A link brings the bytes, once."""
         link = await self.filesystem.links.issue(ALICE, "/f", 60)
-        assert await read_all(await self.filesystem.redeem_link(link.token)) == b"old"
+        assert await read_all(await redeem(self.filesystem, link.token)) == b"old"
 
 
 class TestCopies(SmallContentCase):

@@ -1,13 +1,13 @@
 """Reads of small files are verified by a stored CRC, and by the SHA-256 whenever that CRC is in doubt."""
 
 import zlib
+from unittest import mock
 
 from msgspec.structs import replace
 
 from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import ContentLost
 from callfs.fs.read import open_with_retry
-from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import StoredFile
 from callfs.metadata.system_attributes import CRC
 from callfs.runtime.threads import SynchronousRunner
@@ -73,10 +73,10 @@ class TestBlobs(CrcCase):
         await mark(self.context_of(), inode, [inode.blob.id])
         await self.refused(ContentLost, self.content("/f"))
 
-    async def test_an_overwrite_during_an_upgrade_stores_no_crc(self):
+    async def test_content_without_a_crc_does_not_inherit_one(self):
         await self.put("/f", OTHER)
-        self.store.supports = lambda feature: feature < Feature.FORMAT_5
-        assert crc_of((await self.put("/f", DATA)).inode) is None
+        with mock.patch("callfs.fs.write.pipeline.needs_crc", return_value=False):
+            assert crc_of((await self.put("/f", DATA)).inode) is None
         assert await self.hashed_by_read() == len(DATA)
 
 

@@ -11,7 +11,7 @@ from twisted.internet.testing import MemoryReactorClock
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from callfs.errors import BadRequest, Conflict, MetadataUnavailable, ServiceUnavailable
+from callfs.errors import BadRequest, Conflict, MetadataUnavailable
 from callfs.fs.changes.feed import ChangeFeed
 from callfs.fs.webhooks.addresses import AddressGuard, is_allowed
 from callfs.fs.webhooks.records import PROGRESS, Hook, write
@@ -248,12 +248,6 @@ class TestDelivery(EngineCase):
             await self.add()
         with pytest.raises(Conflict):
             await self.add()
-
-    async def test_unavailable_during_a_rolling_upgrade(self):
-        self.store.inner.version = 5
-        for action in (self.add(), self.webhooks.statuses(), self.webhooks.remove("0" * 16)):
-            with pytest.raises(ServiceUnavailable):
-                await action
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,6 @@ from callfs.errors import (
     OutcomeUnknown,
     ParentNotADirectory,
     PayloadTooLarge,
-    PeerUnavailable,
     PermissionDenied,
     PreconditionFailed,
     ResourceLocked,
@@ -27,9 +26,7 @@ from callfs.fs.write.pipeline import Write
 from callfs.fs.write.publisher import Publisher
 from callfs.fs.write.spec import ExpectedDigest, WriteSpec
 from callfs.ids import new_blob_id
-from callfs.metadata.features import Feature
 from callfs.model import BlobRef, LocalPlacement, Preconditions
-from callfs.storage.settings import EngineSettings
 from tests.support.engine import (
     ADMIN,
     ALICE,
@@ -192,14 +189,6 @@ class TestDecidedBeforeTheBodyOfAReplacement(EngineCase):
     async def test_another_tag(self) -> None:
         """If-Match fails where other content is."""
         await self.check(PreconditionFailed, "/f", preconditions=Preconditions(if_match=('"other"',)))
-
-    async def test_unreachable_holder(self) -> None:
-        """During a rolling upgrade, a file on an unreachable node cannot be replaced."""
-        self.store.inner.version = Feature.FORMAT_2
-        self.filesystem = self.make_filesystem(settings=EngineSettings(instance_id="node-2"))
-        body = Feed()
-        await self.refused(PeerUnavailable, self.filesystem.session(ALICE).write("/f", *upload(body)))
-        assert body.asked == 0
 
     async def test_the_right_tag(self) -> None:
         """If-Match with the current tag lets the write happen."""

@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock, Mock
 from twisted.internet.defer import fail, succeed
 from twisted.internet.task import deferLater
 
-from callfs.errors import FileNotFound, PeerUnavailable, ServiceUnavailable
+from callfs.errors import FileNotFound, PeerUnavailable
 from callfs.fs.policies import PolicyChange
 from callfs.fs.types import MoveRequest
 from callfs.fs.uploads.plan import PARTIAL, Part, UploadPlan
@@ -17,7 +17,6 @@ from callfs.jobs.erase.read_caches import EXPIRY_SECONDS, TEMPORARY_EXPIRY_SECON
 from callfs.jobs.redundancy.drain import forget_instance
 from callfs.metadata.commands import ForgetInstance, RegisterInstance, Remove, WriteRecords
 from callfs.metadata.erase_orders import ERASE_ORDERS
-from callfs.metadata.features import Feature
 from callfs.metadata.history.policy import HistoryPolicy
 from callfs.metadata.records import EXPORTED_RANGES, SetRecord
 from callfs.telemetry.metrics import Metrics
@@ -249,12 +248,6 @@ class TestErase(EngineCase):
         assert await ERASE_ORDERS.read_page(self.store)
         await self.filesystem.session(ADMIN).move(MoveRequest(source="/app/eve/file", destination="/app/file"))
         assert (await self.finished(erasing)).items == 0
-
-    async def test_it_is_refused_during_a_rolling_upgrade(self):
-        await self.put("/eve/file")
-        self.store.inner.version = Feature.FORMAT_6
-        assert isinstance(await self.erase(), ServiceUnavailable)
-        assert await self.content("/eve/file") == b"content"
 
     async def test_the_cost_does_not_depend_on_other_customers(self):
         await self.put("/app/file")

@@ -25,9 +25,6 @@ from callfs.jobs.rewinds.witness import WitnessFile, load_witness, save_witness
 from callfs.metadata import receipts
 from callfs.metadata.accounts import REVISION_NAME, REVISIONS
 from callfs.metadata.commands import AbandonBlobs, DropGarbage, RevokeLink, WriteRecords
-from callfs.metadata.export.copy_store import Import, ImportMismatch
-from callfs.metadata.export_format import Tally
-from callfs.metadata.features import Feature
 from callfs.metadata.feed import CHANGES
 from callfs.metadata.quotas import Totals
 from callfs.metadata.records import DropRecords, key_range
@@ -107,17 +104,6 @@ class Rewinds:
         assert [row.blob.id for row in await self.store.garbage(self.make.now, "localfs", "node-1")] == [other.id]
         assert [await is_condemned(self.store, each.id) for each in (stalled, other)] == [True, False]
         assert not await self.store.verify()
-
-    async def test_older_nodes_never_see_a_referenced_blob_that_is_condemned(self):
-        await self.adopt(fenced := self.make.blob())
-        self.patch(self.store, "supports", lambda feature: feature < Feature.FORMAT_5)
-        assert (await self.adopt(self.make.blob())).files == 1
-        assert list(await self.store.condemned_blobs(2**53)) == [fenced.id]
-        await self.store.export((tally := Tally()).add)
-        with pytest.raises(ImportMismatch, match="upgrade all nodes"):
-            await Import(self.store, now=self.make.tick, token_bytes=secrets.token_bytes).check(
-                tally, lambda _: None
-            )
 
     async def test_the_feed_proves_a_rewind_after_further_writes(self):
         rewind = self.checkpoint()

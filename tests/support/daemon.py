@@ -28,7 +28,7 @@ START_SECONDS = 60.0
 ONE_PROCESS = {"CALLFS_SERVER__WORKERS": "1"}
 """
 For daemons whose settings don't say otherwise: by default each of them, and there are hundreds, would start several
-more processes. Not in their files, because older versions refuse a key that they don't know.
+more processes. Not in their files, because the previous release may not know a key.
 """
 USERS = ("alice", "bob", "carol")
 ADMINS = ("carol",)

@@ -21,6 +21,7 @@ from callfs.backends.interfaces import (
     Hasher,
     IBlobBackend,
     IBlobReader,
+    ILazyReader,
     IPeers,
     ISidecarBackend,
     IStagedBlob,
@@ -743,6 +744,23 @@ async def read_all(opened: OpenFile) -> bytes:
         return b"".join(pieces)
     finally:
         opened.reader.close()
+
+
+async def redeem(filesystem: Filesystem, token: str) -> OpenFile:
+    """Open a link's file, and count that as a complete download."""
+    found = await filesystem.links.find(token)
+    opened = await filesystem.links.open(token)
+    try:
+        if ILazyReader.providedBy(opened.reader):
+            await opened.reader.prepare(0, opened.inode.size)
+        use = await filesystem.links.begin_use(found)
+    except Exception:
+        opened.reader.close()
+        raise
+    if use is not None:
+        use.end(completed=True)
+        await use.give_back()  # it has ended, so this only waits for the result
+    return opened
 
 
 def started[T](coroutine: Coroutine[Deferred[Any], Any, T]) -> Deferred[T]:

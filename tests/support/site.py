@@ -61,7 +61,7 @@ def routes_of(site: CallFSSite) -> tuple[RouteEntry, ...]:
 async def authenticate(head: RequestHead, client_address: str, secure: bool, access: Access) -> Principal:
     """Two keys: ``user`` and ``internal``."""
     authorization = head.headers.get("authorization")
-    if authorization != ("Bearer internal" if access is Access.INTERNAL else "Bearer user"):
+    if authorization != ("Bearer internal" if access.is_internal else "Bearer user"):
         raise AuthenticationFailed("the credentials aren't valid")
     return Principal(authorization.removeprefix("Bearer "))
 

@@ -16,7 +16,7 @@ import pytest
 
 from tests.support.forking import REPOSITORY, Forked, ForkServer, Process, begin, child_environment, run
 from tests.support.forkserver import ReactorToCome
-from tests.support.releases import extract_release
+from tests.support.releases import PREVIOUS_RELEASE, extract_release
 from tests.support.waiting import eventually, stays
 
 pytestmark = pytest.mark.slow
@@ -328,8 +328,8 @@ def test_protocol() -> None:
 
 @pytest.mark.tools
 def test_an_earlier_release_is_forked_with_its_own_code(tmp_path):
-    code = extract_release(tmp_path, "0.5.0")
+    code = extract_release(tmp_path)
     program = "import sys, callfs.client; print('callfs.daemon.service' in sys.modules, callfs.client.__file__)"
     done = run(python("-c", program), folder=tmp_path, environment=child_environment({"PYTHONPATH": str(code)}))
     assert done.stdout.startswith("True ")
-    assert done.stdout.endswith("/callfs-0.5.0/callfs/client/__init__.py\n")
+    assert done.stdout.endswith(f"/callfs-{PREVIOUS_RELEASE}/callfs/client/__init__.py\n")

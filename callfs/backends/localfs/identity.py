@@ -13,7 +13,7 @@ import msgspec
 
 VERSION = 1
 ENCRYPTED_VERSION = 2
-"""The version of a directory that may hold encrypted blobs, which older programs would delete as damaged."""
+"""The version of a directory that may hold encrypted blobs, which would look damaged without decryption."""
 
 
 class Identity(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

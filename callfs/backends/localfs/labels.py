@@ -3,7 +3,7 @@ Labels that record which file a blob belongs to.
 
 A label is an extended attribute on the blob's file. It holds the file's path, the user who wrote the content, and
 the content's digest. A shard has a :class:`callfs.backends.labels.ShardLabel` instead, in another attribute, so
-that older versions do not mistake it for a whole file. If the metadata and all its backups are lost,
+that it is never mistaken for a whole file. If the metadata and all its backups are lost,
 ``callfs fsck --rebuild-metadata`` uses the labels to recover the files.
 
 The label of an encrypted blob is a message under the same key, in an attribute with the suffix ``.encrypted``.

@@ -128,7 +128,7 @@ class DataDirectory:
 
     def mark_encrypted(self, fingerprints: Mapping[int, str]) -> None:
         """
-        Durably add fingerprints to the identity, and make older versions refuse the directory.
+        Durably add fingerprints to the identity, and mark the directory as encrypted.
 
         :raises RootUnusable: the identity file cannot be read or written.
         """

@@ -19,7 +19,7 @@ _FILE_SYSTEMS = frozenset({"ext4", "xfs"})
 """The supported file systems. On others, ``syncfs`` does less than an fsync (FUSE) or far more (btrfs)."""
 
 _MIN_KERNEL_VERSION = (5, 8)
-"""The minimum kernel version. Earlier versions do not report writeback errors from ``syncfs``."""
+"""The minimum kernel version. Earlier kernels do not report writeback errors from ``syncfs``."""
 
 _DIRTY_PATTERN = re.compile(rb"\nDirty: +(\d+) kB\nWriteback: +(\d+) kB\n")
 _MAX_DIRTY_BYTES = 32 << 20

@@ -5,8 +5,8 @@ Blobs stream through ``/v1/internal/blobs``. Each request names its target node 
 so a mistyped address is never taken for the right node. While a peer's circuit breaker is open, reads that need it
 return 503 immediately.
 
-Concurrent small blobs share a request to ``/v1/internal/blob-batch``, if the peer has announced that
-route. New files that arrive together choose the same peer, so they finish together and can share a metadata commit.
+Concurrent small blobs share a request to ``/v1/internal/blob-batch``.
+New files that arrive together choose the same peer, so they finish together and can share a metadata commit.
 A reader verifies each blob, and opens it separately if the batch does not deliver it. The peer logs a batch without
 the IDs of the client requests.
 

@@ -111,7 +111,6 @@ class PeerBackend:
     async def open(self, blob_id: str) -> IBlobReader:
         path = _checked_path(blob_id)
         response = await self._request("open", "GET", blob_id)
-        self._small_reads.announce(response)
         return self._reader(path, response)
 
     def read_batched(self, blob_id: str, size: int) -> Deferred[bytes | None]:

@@ -1,4 +1,4 @@
-"""Sends requests to other nodes, with the internal secret and the ID of the originating request."""
+"""Sends requests to other nodes, with the internal secret, the format and the ID of the originating request."""
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
@@ -7,6 +7,7 @@ from twisted.web.iweb import IPolicyForHTTPS, IResponse
 
 from callfs.config.node_token import node_token
 from callfs.config.secret import Secret
+from callfs.formats import FORMAT, FORMAT_HEADER
 from callfs.runtime import written_file
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.http.client import HttpClient
@@ -98,7 +99,8 @@ class PeerClient:
             raise ClientClosed
         bearer = self._secrets[0].reveal() if to.has_disk else node_token(self._secrets[0], to.instance_id)
         path_headers = written_file.headers() if method == "PUT" else {}
-        return {**headers, **tracing.headers(), **path_headers, "Authorization": f"Bearer {bearer}"}
+        sender = {"Authorization": f"Bearer {bearer}", FORMAT_HEADER: str(FORMAT)}
+        return {**headers, **tracing.headers(), **path_headers, **sender}
 
     @returns_deferred
     async def close(self) -> None:

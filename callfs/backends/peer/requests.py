@@ -9,7 +9,6 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger, LogLevel
 from twisted.web.iweb import IResponse
 
-from callfs.backends.blob_batch import BATCHES_HEADER
 from callfs.backends.interfaces import BlobDamaged, BlobMissing
 from callfs.backends.peer.circuit_breaker import BreakerState, CircuitBreaker
 from callfs.backends.peer.client import PeerClient, Recipient
@@ -67,7 +66,6 @@ class PeerSession:
     :param on_failure: called when the endpoint is unreachable or belongs to a different node.
     :param on_response: called when any response arrives from the endpoint.
     :ivar recipient: selects the credentials. The registry keeps it current.
-    :ivar accepts_batches: whether the node has announced that it does. Earlier versions do not.
     """
 
     _log = Logger()
@@ -86,7 +84,6 @@ class PeerSession:
         self.recipient = Recipient(instance_id)
         self.endpoint = endpoint
         self.context = context
-        self.accepts_batches = False
         self._breaker = breaker
         self._on_failure = on_failure
         self._on_response = on_response
@@ -162,9 +159,7 @@ class PeerSession:
 
         :raises Exception: as for :meth:`request`.
         """
-        response = await self._short_request(operation, "PUT", path, _BINARY, data)
-        self.accepts_batches = BATCHES_HEADER.lower() in response.headers
-        return response.body
+        return (await self._short_request(operation, "PUT", path, _BINARY, data)).body
 
     async def get(self, operation: str, path: str) -> bytes:
         """
@@ -347,7 +342,7 @@ class PeerSession:
             return PayloadTooLarge(f"The content exceeds the maximum file size on node {self.instance_id}.")
         if status == 507:
             self.context.metrics.peer_failure(self.instance_id, "storage")
-            if error.is_history_protected:
+            if error.history_protected:
                 return HistoryProtected.of(f"the disk of node {self.instance_id}")
             return InsufficientStorage(f"the disk of node {self.instance_id} is full or not writable")
         return self.report_bad_response(f"status {status} {error.text}")

@@ -24,12 +24,6 @@ class ErrorBody(msgspec.Struct, frozen=True):
         """The code and the message, for a log."""
         return f"{self.code}: {self.message}"[:300] if self.code or self.message else ""
 
-    @property
-    def is_history_protected(self) -> bool:
-        """Whether the error is :class:`~callfs.errors.HistoryProtected`."""
-        # Version 0.6.0 says this only in its message, which can no longer change.
-        return self.history_protected or "recently deleted and overwritten files are protected" in self.message
-
 
 def read_small(
     response: IResponse, clock: IReactorTime, seconds: float, expected_bytes: int = 0

@@ -1,6 +1,5 @@
 """Sends or fetches the small blobs of one peer and one reactor iteration in a single request."""
 
-import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import Context
@@ -9,27 +8,21 @@ from typing import NamedTuple
 
 import msgspec
 from twisted.internet.defer import Deferred, succeed
-from twisted.web.iweb import IResponse
 
 from callfs.backends.blob_batch import (
-    BASIC_READ_BYTES,
     BATCH_PATH,
-    BATCH_READ_LIMIT_HEADER,
-    BATCH_READS_HEADER,
     MAX_BATCH_BLOBS,
     MAX_BATCHED_BYTES,
     MAX_BATCHED_READ_BYTES,
     BatchedBlob,
 )
 from callfs.backends.peer.requests import PeerSession
-from callfs.backends.peer.responses import header
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.http.errors import RequestFailed
 from callfs.runtime.http.short_requests import MAX_RESPONSE_BYTES
 from callfs.runtime.written_file import current_file
 from callfs.telemetry import tracing
 
-_LIMIT = re.compile(r"[0-9]{1,18}")
 _decode_digests = msgspec.json.Decoder(list[str | None]).decode
 
 _MAX_CONTENT_BYTES = MAX_RESPONSE_BYTES - 16 * 1024
@@ -54,7 +47,7 @@ class SmallBlobs:
         :param store_alone: stores it with its own request. This also finds the error of a blob that a batch failed
             to store.
         """
-        if not self._peer.accepts_batches or len(data) > MAX_BATCHED_BYTES:
+        if len(data) > MAX_BATCHED_BYTES:
             await store_alone()
             return
         if not self._waiting:
@@ -97,20 +90,8 @@ class SmallReads:
     """The queue of reads of small blobs for one peer."""
 
     def __init__(self, peer: PeerSession) -> None:
-        self._max_bytes = -1
-        """The blob size that the peer has announced since the last batch that failed, or -1."""
         self._peer = peer
         self._waiting: list[_Read] = []
-
-    def announce(self, response: IResponse) -> None:
-        """Record the limit for batched reads that a download announces. The earliest versions accept none."""
-        value, limit = header(response, BATCH_READS_HEADER), header(response, BATCH_READ_LIMIT_HEADER)
-        if value is None:
-            self._max_bytes = -1
-        elif limit is not None and _LIMIT.fullmatch(limit):
-            self._max_bytes = min(int(limit), MAX_BATCHED_READ_BYTES)
-        else:
-            self._max_bytes = BASIC_READ_BYTES if value == str(BASIC_READ_BYTES) else MAX_BATCHED_BYTES
 
     def read(self, blob_id: str, size: int) -> Deferred[bytes | None]:
         """
@@ -118,7 +99,7 @@ class SmallReads:
 
         :raises callfs.errors.PeerUnavailable: the peer did not respond in time.
         """
-        if size > self._max_bytes:
+        if size > MAX_BATCHED_READ_BYTES:
             return succeed(None)
         if not self._waiting:
             # An empty context keeps the batch from being attributed to the first client request.
@@ -147,8 +128,7 @@ class SmallReads:
         try:
             outcomes = list(zip(batch, _decode_contents(await self._peer.get("open", path)), strict=True))
         except Exception as error:
-            # The peer may have been downgraded, or a proxy may reject only the batch.
-            self._max_bytes = -1
+            # A proxy may reject only the batch.
             outcomes = [(read, None) for read in batch]
             if isinstance(error.__cause__, RequestFailed) and error.__cause__.reason == "timeout":
                 # Separate requests would wait for the same timeout again. Each read counts for the circuit breaker.

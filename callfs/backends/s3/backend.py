@@ -212,7 +212,7 @@ class S3Backend:
     @returns_deferred
     async def mark_encrypted(self, recorded: Fingerprints, candidate: Fingerprints) -> None:
         """
-        Add the store's fingerprints to the verified bucket's marker, and make older versions refuse the bucket.
+        Add the store's fingerprints to the verified bucket's marker, and mark the bucket as encrypted.
 
         :param candidate: a key that is about to be enabled, which is only compared.
         :raises callfs.errors.KeysUnusable: the marker has another fingerprint for one of the key numbers.

@@ -27,7 +27,7 @@ class StoreMark(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     The content of the ``callfs-store`` object.
 
     :param store_id: the ID of the metadata store that owns the prefix, as 32 hex digits.
-    :param version: the version of the key layout. It is 2 if blobs may be encrypted, which older programs refuse.
+    :param version: the version of the key layout. It is 2 if blobs may be encrypted.
     :param fingerprints: the fingerprints of the keys that blobs may be encrypted with, by key number.
     """
 
@@ -225,7 +225,7 @@ class S3Identity:
         if has_blobs:
             raise S3Unusable(
                 f"The bucket contains blobs, but its object {self._keys.identity} is missing, so the metadata "
-                "store that they belong to is unknown. Restore the object from a backup or an older version, or "
+                "store that they belong to is unknown. Restore the object from a backup or a previous version, or "
                 f"choose another backend.s3_key_prefix. ({self._location})"
             )
 

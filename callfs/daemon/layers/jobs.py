@@ -43,7 +43,6 @@ from callfs.jobs.lifecycle import LifecycleJob
 from callfs.jobs.maintenance.janitor import Janitor
 from callfs.jobs.maintenance_lease import MaintenanceLease
 from callfs.jobs.notifications.notifier import Notifier
-from callfs.jobs.older_links import OlderLinksJob
 from callfs.jobs.purge.early_purge import EarlyPurge
 from callfs.jobs.read_cache import CacheKeeper
 from callfs.jobs.redundancy.monitor import Monitor
@@ -54,6 +53,7 @@ from callfs.jobs.stored_alarms import CorruptionAlarm
 from callfs.jobs.usage import UsageJob
 from callfs.jobs.webhooks import DeliveryContext, Dispatcher
 from callfs.metadata.server_store import ServerStore
+from callfs.migrations.links import LinkPrivacyJob
 from callfs.runtime.threads import WorkerThread
 from callfs.storage.context import StorageContext
 from callfs.storage.settings import JanitorSettings
@@ -307,7 +307,7 @@ def _add_cleanup_jobs(
     trimmer: FeedTrimmer,
     cache_keeper: CacheKeeper | None,
 ) -> EarlyPurge:
-    """Add the jobs that free space, and those that finish what a request or an earlier release has left."""
+    """Add the jobs that free space, and those that finish what a request or an upgrade has left."""
     filesystem, disk, queries = files.filesystem, adapters.disk, runtime.query_threads()
     early_tiering = build_early_tiering(config, storage, disk, queries, cache_keeper)
     early_purge = build_early_purge(
@@ -324,7 +324,7 @@ def _add_cleanup_jobs(
     )
     jobs.add("the cleanup after ended credentials", LeftoversJob(storage, filesystem, early_purge.is_disk_low))
     jobs.add("the charge job", ChargeJob(storage))
-    jobs.add("the upgrade of older links", OlderLinksJob(storage, filesystem.links))
+    jobs.add("the upgrade of links", LinkPrivacyJob(filesystem.context, filesystem.links))
     jobs.add("the early purge", early_purge)
     if early_tiering is not None:
         jobs.add("the early tiering", early_tiering)

@@ -31,7 +31,6 @@ class DisplayNames:
         Return the form of a display name to store. An empty one stands for none.
 
         :raises BadRequest: the name is too long or has unsuitable characters.
-        :raises callfs.errors.ServiceUnavailable: a rolling upgrade is in progress.
         """
         for character in text:
             is_refused = unicodedata.category(character) in _REFUSED_CATEGORIES or character in _BLANKS

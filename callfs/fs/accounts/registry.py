@@ -60,8 +60,6 @@ class Accounts:
     """
     The management of users. The caller checks permissions.
 
-    Every method raises :class:`callfs.errors.ServiceUnavailable` while a Raft cluster is being upgraded.
-
     :param revoke_links: revokes all links of a user, or raises.
     :param on_removed: called after a user was removed.
     :param restricts_new_users: the value of ``auth.restrict_new_users``. A reload updates the attribute.

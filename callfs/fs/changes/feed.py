@@ -74,7 +74,7 @@ class ChangeFeed:
         return await feed_id(self._metadata), hashlib.blake2b(view.encode(), digest_size=8).hexdigest()
 
     async def epoch(self) -> str | None:
-        """Return the ID of the current epoch, or ``None`` while some node would not understand it in a cursor."""
+        """Return the ID of the current epoch, or ``None`` if none has begun."""
         return await current_epoch(self._metadata)
 
     async def check_epoch(self, epoch_id: str, cursor: Cursor) -> None:

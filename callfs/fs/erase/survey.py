@@ -91,7 +91,6 @@ async def survey(context: FileContext, principal: Principal, path: str, earlier:
     Find the entries at and below a path.
 
     :param earlier: the same operation's previous survey.
-    :raises callfs.errors.ServiceUnavailable: a rolling upgrade is in progress.
     :raises callfs.errors.Conflict: firm retention, an object lock or a legal hold protects one of them.
     :raises callfs.errors.PermissionDenied: the principal may not destroy one of them.
     :raises callfs.errors.ResourceLocked: a WebDAV client has locked one of them.

@@ -14,7 +14,6 @@ ordinary write.
 - ``resuming``: what a key sees of its interrupted uploads, and which writes may continue them
 - ``upload``: the progress of one file's changes, and the mark that lets them be resumed
 - ``unfinished``: puts changes that cannot be published into the trash
-- ``restarts``: what older nodes have in place of marks
 - ``context``: the dependencies of a session's open files
 - ``staged``: the content of an open file: changed blocks on top of a stored version
 - ``write``: the write that publishes an open file, and the stream that feeds it

@@ -129,8 +129,8 @@ class History:
     """
     The history, as far as a principal may see it; see :mod:`callfs.metadata.history.access`.
 
-    All methods raise ``ServiceUnavailable`` during a rolling upgrade, and ``PermissionDenied`` for a key below
-    ``write``. Those that take a version raise ``FileNotFound`` if it has expired or is not visible.
+    All methods raise ``PermissionDenied`` for a key below ``write``. Those that take a version raise
+    ``FileNotFound`` if it has expired or is not visible.
 
     :param cursor_key: see :class:`callfs.fs.history.cursors.Cursors`.
     """

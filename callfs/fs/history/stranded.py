@@ -3,7 +3,7 @@ A *stranded* file was deleted in or with a directory of a share that its owner c
 
 While the owner has ``write`` on the share, they can copy out the last version that they could read. It appears as
 it was at that time, because later names, attributes and content may be secret. If the records do not show that
-time, as for a directory that was closed before format 6, they get only content that they wrote.
+time, they get only content that they wrote.
 """
 
 import dataclasses
@@ -76,7 +76,7 @@ class StrandedFiles:
     Recognizes one principal's stranded files, for one request.
 
     :ivar reader: the principal's view of the history, including the items that they may not see.
-    :ivar are_possible: whether the principal can have any. Older nodes could not continue a listing with them.
+    :ivar are_possible: whether the principal can have any.
     """
 
     def __init__(self, metadata: IMetadataStore, principal: Principal, now: int) -> None:
@@ -198,7 +198,7 @@ class StrandedFiles:
 
     async def _departure(self, inode: Inode, inode_id: str, share: str, at: int) -> Inode | None:
         """Return the entry of the trace of the move that ended the stay which an inode had at a time."""
-        # Each move names its trace, whose entry names the move before. Older releases recorded no such names.
+        # Each move names its trace, whose entry names the move before. An entry may lack that name.
         entry = inode
         for _ in range(MAX_FORMER_PATHS):
             move = last_move(entry)
@@ -243,7 +243,7 @@ def _writer(file: Inode, ancestors: Sequence[Inode]) -> str | None:
     """Return who wrote a file's content, if that is known."""
     if (edits := edits_of(file)) and edits[0].actor.user:
         return edits[0].actor.user
-    # Older releases recorded only who is charged for it, and moving a directory can change that.
+    # Without edits, only the charged user is known, and moving a directory can change that.
     return None if any(stay_of(each).since > first_since(file) for each in ancestors) else charged_user(file)
 
 

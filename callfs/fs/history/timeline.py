@@ -90,7 +90,7 @@ def target_of(item: FoundItem, at: int) -> str:
     if item.place.slot_path != (former := item.place.former_paths[0]) and not any(
         lineage_of(each).stay for each in item.place.slot[:-1]
     ):
-        return former  # an ancestor was moved before rules version 4, so no trace would report that
+        return former  # an ancestor was moved without a lineage, so no trace would report that
     return item.place.slot_path if was_in_place(item.inode, at) else item.place.path
 
 

@@ -36,8 +36,7 @@ class Existing(msgspec.Struct, frozen=True, array_like=True):
 
     :param etag: the entity tag of a file, or ``None`` for a directory.
     :param mark: :data:`MOVED`, a value of :func:`origin_mark`, or ``None`` if the entry was not imported.
-    :param headers: the stored headers of a file's content or a directory's marker. Only a node of an older version
-        sends ``None``.
+    :param headers: the stored headers of a file's content or a directory's marker.
     :param is_implicit: whether it is a directory that S3 clients see only as a prefix of other keys.
     :param sharing: the sharing policy that a directory sets itself.
     """
@@ -51,7 +50,7 @@ class Existing(msgspec.Struct, frozen=True, array_like=True):
     sha256: bytes = b""
     mark: str | None = None
     content_type: str | None = None
-    headers: dict[str, str] | None = None
+    headers: dict[str, str] = {}
     is_implicit: bool = False
     sharing: Sharing | None = None
 

@@ -7,7 +7,7 @@ ranges cover, so concurrent requests cannot exceed the remaining uses. A link wi
 A token is signed for an inode ID, so a link that passes to a replacement file records the original ID.
 
 - ``tokens.py``: creates and verifies tokens
-- ``links.py``: issues, looks up and redeems links
+- ``links.py``: issues, looks up and opens links
 - ``creator.py``: the permissions that a link takes from its creator
 - ``browsing.py``: lookups and listings below a link's directory
 - ``shared.py``: links with a use limit, a password or a directory as target; listing and revocation

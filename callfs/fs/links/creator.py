@@ -47,7 +47,7 @@ def is_foreign_private(creator: Principal, inode: Inode) -> bool:
 
 async def closed_along(context: FileContext, target: Inode) -> Closed:
     """Return the private entries among an inode and its ancestors."""
-    return _closed_in(await _chain_to(context, target))
+    return closed_in(await chain_to(context, target))
 
 
 async def has_become_private(context: FileContext, creator: Principal, link: Link, target: Inode) -> bool:
@@ -58,35 +58,21 @@ async def has_become_private(context: FileContext, creator: Principal, link: Lin
     """
     if not (creator.is_admin or creator.is_limited_admin):
         return False
-    return is_newly_private(creator, link, await _chain_to(context, target))
+    return is_newly_private(creator, link, await chain_to(context, target))
 
 
 def is_newly_private(creator: Principal, link: Link, chain: Sequence[Inode]) -> bool:
     """Like :func:`has_become_private`, for an administrator and the inodes that lead to the target."""
     target, closed = chain[-1], link.terms.closed
     if closed is None:
-        return _seems_newly_private(creator, chain, link.created_at)
+        return seems_newly_private(creator, chain, link.created_at)
     # An editor may have replaced the private file.
     closed += tuple((target.id, owner) for inode_id, owner in closed if inode_id == link.terms.issued_for)
     return any(is_foreign_private(creator, each) and _as_closed(each) not in closed for each in chain)
 
 
-async def closed_for_older_link(context: FileContext, link: Link) -> Closed | None:
-    """
-    Return the value of ``closed`` that gives an older link the access that it has now, and no more.
-
-    :return: ``None`` if the target is not in the tree.
-    """
-    target = await context.metadata.get_by_id(link.inode_id)
-    if target is None or not is_reachable(target.path):
-        return None
-    chain = await _chain_to(context, target)
-    if _seems_newly_private(Principal(link.created_by), chain, link.created_at):
-        return ()
-    return _closed_in((*chain[:-1], replace(target, id=link.terms.issued_for or target.id)))
-
-
-def _closed_in(chain: Sequence[Inode]) -> Closed:
+def closed_in(chain: Sequence[Inode]) -> Closed:
+    """Return the private entries of a chain."""
     return tuple(_as_closed(each) for each in chain if not each.mode & OTHERS_MAY_READ)
 
 
@@ -95,7 +81,7 @@ def _as_closed(inode: Inode) -> tuple[str, str]:
     return inode.id, "" if inode.is_directory else inode.owner
 
 
-def _seems_newly_private(creator: Principal, chain: Sequence[Inode], since: int) -> bool:
+def seems_newly_private(creator: Principal, chain: Sequence[Inode], since: int) -> bool:
     """
     Estimate :func:`has_become_private` for a link that does not record what was private.
 
@@ -113,7 +99,8 @@ def _seems_newly_private(creator: Principal, chain: Sequence[Inode], since: int)
     return False
 
 
-async def _chain_to(context: FileContext, target: Inode) -> Sequence[Inode]:
+async def chain_to(context: FileContext, target: Inode) -> Sequence[Inode]:
+    """Return an inode with its ancestors, root first."""
     ancestors = await context.metadata.get_chain(parent(target.path)) if target.path != ROOT else ()
     return (*ancestors, target)
 
@@ -129,7 +116,7 @@ async def creator_of(context: FileContext, link: Link) -> Principal | None:
 
 def is_by_admin(link: Link) -> bool:
     """Return whether a link was created with administrator permissions."""
-    return link.terms.as_admin or link.created_by == ROOT_USER  # older versions did not always record it for root
+    return link.terms.as_admin or link.created_by == ROOT_USER  # root's links may lack the flag
 
 
 async def as_seen_by(

@@ -1,8 +1,7 @@
-"""Functions that issue, look up and redeem links."""
+"""Functions that issue, look up and open links."""
 
 import msgspec
 
-from callfs.backends.interfaces import ILazyReader
 from callfs.errors import Conflict, LinkExpired, LinkNotFound, LinkUsed, PermissionDenied
 from callfs.fs.context import FileContext
 from callfs.fs.links.allowance import LinkAllowance
@@ -19,14 +18,12 @@ from callfs.fs.links.tokens import NOT_FOUND, SALT_BYTES, LinkTokens, parse_toke
 from callfs.fs.read import open_with_retry, stat
 from callfs.fs.types import FoundLink, IssuedLink, OpenFile
 from callfs.metadata.accounts import is_session
-from callfs.metadata.commands import ConsumeLink, IssueLink
+from callfs.metadata.commands import IssueLink
 from callfs.metadata.interfaces import StoredFile
 from callfs.model import Inode, Level, Link, LinkKind, LinkTerms, Principal
 from callfs.paths import is_reachable
-from callfs.runtime.deferreds import returns_deferred
 from callfs.storage.content.read import require_blob
 from callfs.storage.context import microseconds
-from callfs.storage.placement.rules import backend_type
 
 
 async def issue(
@@ -150,22 +147,3 @@ async def open_linked(context: FileContext, tokens: LinkTokens, token: str) -> O
         return StoredFile((await find(context, tokens, token)).inode)
 
     return await open_with_retry(context, stored, is_download=True)
-
-
-async def redeem(context: FileContext, tokens: LinkTokens, token: str) -> OpenFile:
-    opened = await open_linked(context, tokens, token)
-    try:
-        if ILazyReader.providedBy(opened.reader):
-            await opened.reader.prepare(0, opened.inode.size)
-        await context.background.shield(_consume(context, token))
-    except Exception:
-        opened.reader.close()
-        raise
-    context.metrics.file_operation("read", backend_type(opened.inode))
-    return opened
-
-
-@returns_deferred
-async def _consume(context: FileContext, token: str) -> None:
-    random, _ = parse_token(token)
-    await context.metadata.apply(ConsumeLink(at=context.credential_time(), token_hash=token_hash(random)))

@@ -14,13 +14,13 @@ from callfs.fs.history_items import ItemReader
 from callfs.fs.history_shortlist import Shortlists
 from callfs.fs.links import browsing, links, passwords
 from callfs.fs.links.allowance import LinkAllowance
-from callfs.fs.links.creator import as_seen_by, closed_for_older_link, is_by_admin, is_lasting
+from callfs.fs.links.creator import as_seen_by, is_lasting
 from callfs.fs.links.single_write import SingleWrite
 from callfs.fs.links.tokens import LinkTokens
 from callfs.fs.links.use import LinkUse
 from callfs.fs.subtree_ids import FEW_LOOKUPS, ids_within, whole_history
 from callfs.fs.types import FoundLink, IssuedLink, OpenFile
-from callfs.metadata.commands import RecordLinkPrivacy, RevokeLink
+from callfs.metadata.commands import RevokeLink
 from callfs.metadata.decisions.link_uses import is_overbooked
 from callfs.metadata.history.items import original_path
 from callfs.metadata.interfaces import ANY_CREATOR
@@ -110,7 +110,6 @@ class SharedLinks:
         :raises callfs.errors.FileNotFound: the path does not exist.
         :raises callfs.errors.NotAFile: the link is for a file, but the path is a directory.
         :raises callfs.errors.NotADirectory: the link is for a directory, but the path is a file.
-        :raises callfs.errors.ServiceUnavailable: the cluster includes older nodes that would not enforce the terms.
         :raises callfs.errors.PermissionDenied: the principal lacks the level that such a link requires.
         :raises callfs.errors.Conflict: the user has too many lasting links.
         """
@@ -191,7 +190,7 @@ class SharedLinks:
         """
         Open the link's file. Prepare its reader before :meth:`begin_use`, so that an unreadable file claims no use.
 
-        Raises the errors of :meth:`callfs.fs.filesystem.Filesystem.redeem_link`.
+        Raises the errors of :meth:`find`, and :class:`callfs.errors.PeerUnavailable`.
         """
         context = self._context
         opened = await links.open_linked(context, self._tokens, token)
@@ -294,7 +293,7 @@ class SharedLinks:
         return None if deleted is None else found | deleted
 
     async def _stored_to(self, ids: set[str], user: str, after: tuple[int, bytes]) -> AsyncIterator[Link]:
-        """Like :meth:`_stored`, but only the links to some inodes."""
+        """Like :meth:`stored`, but only the links to some inodes."""
         targets, found = list(ids), list[Link]()
         for batch in batched(targets, PAGE_SIZE, strict=False):
             page = await self._context.metadata.links_to(batch)
@@ -304,7 +303,7 @@ class SharedLinks:
 
     def unexpired(self, user: str = ANY_CREATOR, after: tuple[int, bytes] = (0, b"")) -> AsyncIterator[Link]:
         """Yield the links that have uses left, and that have ended neither by time nor with their key."""
-        return self._unexpired(self._stored(user, after))
+        return self._unexpired(self.stored(user, after))
 
     async def _unexpired(self, stored: AsyncIterator[Link]) -> AsyncIterator[Link]:
         context, now = self._context, self._context.credential_time()
@@ -316,7 +315,7 @@ class SharedLinks:
             if has_key[key_id] and link.used_at is None and now < self.lifetime.end_of(link):
                 yield link
 
-    async def _stored(self, user: str, after: tuple[int, bytes] = (0, b"")) -> AsyncIterator[Link]:
+    async def stored(self, user: str, after: tuple[int, bytes] = (0, b"")) -> AsyncIterator[Link]:
         after = max(after, (self._context.credential_time(), b""))
         while True:
             page = await self._context.metadata.list_links(user, after, PAGE_SIZE)
@@ -326,22 +325,6 @@ class SharedLinks:
                 return
             after = page[-1].expires_at, page[-1].token_hash
 
-    async def record_privacy(self, should_stop: Callable[[], bool]) -> bool:
-        """
-        Record what is private along the administrators' links from before format 4, as a new link does.
-
-        :return: whether all links were checked. None are while the cluster includes nodes of an older version.
-        """
-        context = self._context
-        async for link in self._stored(ANY_CREATOR):
-            if should_stop():
-                return False
-            is_older = link.terms.closed is None and link.used_at is None and is_by_admin(link)
-            if is_older and (closed := await closed_for_older_link(context, link)) is not None:
-                command = RecordLinkPrivacy(at=context.credential_time(), token_hash=link.token_hash, closed=closed)
-                await context.metadata.apply(command)
-        return True
-
     async def revoke_of(self, user: str) -> None:
         """Revoke every link of a user."""
 
@@ -349,7 +332,7 @@ class SharedLinks:
             with suppress(LinkNotFound):  # another node was faster
                 await self.revoke(Principal(user), link_id(link))
 
-        await map_in_order(self._stored(user), revoke)
+        await map_in_order(self.stored(user), revoke)
 
     @returns_deferred
     async def revoke_all(self, users: Iterable[str]) -> None:
@@ -395,7 +378,7 @@ class SharedLinks:
 
         :raises callfs.errors.LinkNotFound: the user has no link with this ID. Administrators are no exception.
         :raises callfs.errors.PermissionDenied: the principal's key could not create the link.
-        :raises callfs.errors.Conflict: the link is from before format 4, or its secret was removed.
+        :raises callfs.errors.Conflict: the link has no salt, or its secret was removed.
         """
         link = await self._context.metadata.get_link(_token_hash_of(link_id))
         if link is None or link.created_by != principal.user:

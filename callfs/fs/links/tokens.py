@@ -2,8 +2,8 @@
 Creation and verification of link tokens.
 
 A token has two base64url parts joined by a dot: 16 random bytes, and an HMAC-SHA256 over those bytes, the inode ID
-and the expiry. For a link with custom terms, the signed message has one extra character. Older nodes that do not
-support terms therefore reject the token as forged, instead of serving the file without enforcing the terms.
+and the expiry. For a link with custom terms, the signed message has one extra character. The token is therefore
+invalid if the link loses its terms.
 
 The random part is an HMAC of a salt, so that the creator can get the token again. The store holds only the salt and
 the hash of the random part. Without the secret, a copy of the store yields no valid tokens, and no token can be

@@ -8,8 +8,8 @@ While the disks are encrypted, each value is a message that is bound to its name
 the key number, and a database with another number is replaced. The context of a value is
 ``callfs thumbnail <entity tag>``, and its row is named by an HMAC of that context.
 
-Each entry notes its *source*, so that it can be deleted once its file is gone. An entry without one, such as one
-from an earlier release, may belong to any file.
+Each entry notes its *source*, so that it can be deleted once its file is gone. An entry without one may belong to
+any file.
 """
 
 import hmac

@@ -97,7 +97,7 @@ async def publish_staged(
     """
     existing = await context.metadata.get(path)
     if existing is not None and spec.content_id is not None and existing.content_id == spec.content_id:
-        return await Publisher(context, principal, path, spec).ensure_mtime(Written(existing, True))
+        return Written(existing, True)
     own_id = context.settings.instance_id
 
     async def link(locations: Collection[str]) -> BlobRef | None:

@@ -291,9 +291,7 @@ class UnfinishedUploads:
         :raises callfs.errors.CallFSError: as for :meth:`callfs.fs.session.Session.write`.
         """
         if self._contents is None:
-            raise FileNotFound(
-                "a node without a disk has no resumable uploads until all nodes are upgraded; PUT the whole file"
-            )
+            raise FileNotFound("a node without a disk cannot stage this upload; PUT the whole file")
         plan = await admit_upload(self.context, principal, plan)
         try:
             created = await self._create_within_limits(principal, plan)

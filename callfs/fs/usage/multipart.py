@@ -1,8 +1,7 @@
 """
 Counts each unfinished multipart upload as one file of its user.
 
-The stored totals count every part as a file, and older nodes maintain them too. They are therefore corrected when
-they are read.
+The stored totals count every part as a file, so they are corrected when they are read.
 """
 
 from collections import Counter

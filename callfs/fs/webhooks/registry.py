@@ -45,8 +45,7 @@ class Webhooks:
     """
     The management of webhooks. The caller checks that the user is an administrator.
 
-    Every method raises :class:`callfs.errors.ServiceUnavailable` while a Raft cluster is being upgraded. Those that
-    take an ID raise :class:`callfs.errors.NotFound` if it is unknown.
+    The methods that take an ID raise :class:`callfs.errors.NotFound` if it is unknown.
 
     :param on_change: called after a webhook was added, changed or removed.
     """

@@ -150,7 +150,7 @@ class Write:
                 publisher.check_options()
                 if not (publisher.may_be_plaintext or is_inline):  # inline content is checked when published
                     await publisher.check_encryption()
-                written = await context.background.run(self._store_unadmitted(body, is_inline))
+                return await context.background.run(self._store_unadmitted(body, is_inline))
             except AdmissionRequired:
                 pass
             except CancelledError, OutcomeUnknown, MetadataUnavailable:
@@ -159,9 +159,7 @@ class Write:
                 if publisher.has_command and isinstance(error, InternalError):
                     raise
                 failed = error
-            else:
-                return written if spec.mtime is None else await publisher.ensure_mtime(written)
-        return await publisher.ensure_mtime(await self._admit_and_store(is_inline, failed))
+        return await self._admit_and_store(is_inline, failed)
 
     async def adopt(self, make_copy: MakeCopy, crc: str | None = None) -> Written | None:
         """
@@ -174,8 +172,7 @@ class Write:
         plan = await self.check()
         if not isinstance(plan, CopiesPlan) or self._start_hashing():
             return None
-        written = await self.context.background.run(self._store_adopted(plan, make_copy))
-        return None if written is None else await self._publisher.ensure_mtime(written)
+        return await self.context.background.run(self._store_adopted(plan, make_copy))
 
     async def check(self) -> BlobPlan | None:
         """Admit and place the write without content. Return its plan, or ``None`` if it would be stored inline."""
@@ -534,7 +531,7 @@ async def open_unpublished(context: FileContext, path: str, content: NewContent)
 
 
 def _new_nonce(publisher: Publisher) -> bytes | None:
-    """Return the nonce for a CRC digest, or ``None`` if the client or an older node checks the SHA-256."""
+    """Return the nonce for a CRC digest, or ``None`` if the client checks the SHA-256."""
     context = publisher.context
     if any(digest.algorithm == "sha256" for digest in publisher.spec.digests):
         return None

@@ -15,7 +15,6 @@ from twisted.logger import Logger
 
 from callfs.errors import (
     BadRequest,
-    CallFSError,
     PayloadTooLarge,
     ResourceLocked,
     ServerBusy,
@@ -23,13 +22,12 @@ from callfs.errors import (
 from callfs.fs.admission import check_early
 from callfs.fs.context import FileContext, locked
 from callfs.fs.leftovers import with_room
-from callfs.fs.namespace import set_attributes
 from callfs.fs.quotas import Guard, apply_with_usage, check_size
 from callfs.fs.write.encryption import refuse_plaintext
 from callfs.fs.write.ordering import CHANGED_MEANWHILE, Departure, apply_unless_superseded, replacing_only
 from callfs.fs.write.spec import WriteSpec
 from callfs.ids import new_content_id
-from callfs.metadata.commands import AttributeChanges, CreateFile, PutFile, Written
+from callfs.metadata.commands import CreateFile, PutFile, Written
 from callfs.metadata.decisions.namespace.create import PlannedWrite
 from callfs.metadata.storage.stored import Goal
 from callfs.model import (
@@ -302,22 +300,3 @@ class Publisher:
         if self.spec.create_only:
             return CreateFile(**fields)
         return PutFile(garbage_not_before_at=self.context.garbage_not_before(fields["at"]), **fields)
-
-    async def ensure_mtime(self, written: Written) -> Written:
-        """Set the mtime if older nodes kept the command from doing so. A failure is only logged."""
-        inode, mtime = written.inode, self.spec.mtime
-        if mtime in (None, inode.mtime) or inode.etag is None:
-            return written
-        unchanged = Preconditions(if_match=(inode.etag,), lock_tokens=self.spec.preconditions.lock_tokens)
-        try:
-            inode = await set_attributes(
-                self.context, self.principal, inode.path, AttributeChanges(mtime=mtime), unchanged
-            )
-        except CallFSError as error:
-            _log.warn(
-                "could not set the modification time of {path}, so it keeps its upload time: {reason}",
-                event="upload_time_lost",
-                path=inode.path,
-                reason=error.message,
-            )
-        return replace(written, inode=inode)

@@ -7,7 +7,7 @@ from callfs import paths
 from callfs.fs.context import FileContext
 from callfs.fs.prefetch import Prefetched
 from callfs.metadata.decisions.namespace.saves import find_vacated
-from callfs.metadata.vacancies import REFILL_TIME, SPELLED_VACANCIES, vacancy_name
+from callfs.metadata.vacancies import REFILL_TIME, VACANCIES, vacancy_name
 from callfs.model import Principal
 from callfs.sharing import is_private
 
@@ -17,7 +17,7 @@ async def inherited_spelling(context: FileContext, principal: Principal, path: s
     name = paths.name(path)
     if name.isascii():
         return path
-    stored = await SPELLED_VACANCIES.read(context.metadata, vacancy_name(parent_id, name, principal.user))
+    stored = await VACANCIES.read(context.metadata, vacancy_name(parent_id, name, principal.user))
     if stored is None or stored.value.successor_id is not None or stored.value.at + REFILL_TIME < context.now():
         return path
     if stored.value.form is None:

@@ -70,7 +70,7 @@ async def note_complete(context: StorageContext, began_at: int) -> None:
 
 
 async def _change(context: StorageContext, change: Callable[[Locations], Locations]) -> None:
-    with suppress(InsufficientStorage, ServiceUnavailable):  # the store is full, or its format has no records yet
+    with suppress(InsufficientStorage, ServiceUnavailable):  # the store is full
         await _LOCATIONS.change(context.metadata, context.now(), change)
 
 

@@ -92,7 +92,6 @@ class PeerProbe(Service):
 
     async def _probe(self) -> list[BucketReport]:
         """Return the reports of the peers that certainly see a new object, or certainly do not."""
-        # Older nodes would report the object as a foreign file.
         if not await self._reports.has_peers():
             return []
         token = self._context.token_bytes(16).hex()

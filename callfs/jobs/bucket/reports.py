@@ -32,4 +32,4 @@ class BucketReports(Protocol):
         """Return whether another node has a recent heartbeat."""
 
     async def of_peers(self, probe: str = "") -> list[BucketReport]:
-        """Return the reports of the other serving nodes. A silent or older node has none."""
+        """Return the reports of the other serving nodes. A silent node has none."""

@@ -3,7 +3,7 @@ Keeps track of the read caches that outlast their node's registration, so that e
 
 A diskless node is unregistered when it stops, but its cache stays on its machine. The node therefore keeps a record
 while its cache may have content, and gets erase orders as long as that record exists. It writes the record itself,
-because a node that crashes is unregistered by another, which may run an older version.
+because the node that unregisters it after a crash knows nothing of its cache.
 """
 
 from collections.abc import Callable

@@ -23,7 +23,6 @@ the daemon is down, the commands run the checks of the machine in their own proc
 - ``rejected_members``: the Raft members whose disk was replaced or rolled back
 - ``encryption``: the check of the key file
 - ``store``: checks that read the metadata store
-- ``levels``: the nodes of an older release on PostgreSQL or Redis
 - ``eviction``: the check of Redis's eviction policy
 - ``early_purges``: the history that was recently purged early
 - ``refusals``: the writes that were refused to protect history

@@ -35,7 +35,7 @@ def check_backups(
     :param bucket: the store's use of S3, if that is known.
     """
 
-    def problem(code: Code, text: str, step: str, variant: str = "", recorded: str = "") -> Finding:
+    def problem(code: Code, text: str, step: str, variant: str = "") -> Finding:
         if not max_age_seconds:
             return Finding(code, _SUBJECT, text)
         return Finding(
@@ -47,7 +47,6 @@ def check_backups(
             alarm="backup",
             is_advisory=True,
             variant=variant,
-            recorded_step=recorded,
         )
 
     # A record from a clock that was ahead would hide that backups have stopped.
@@ -97,7 +96,7 @@ def check_backups(
             text += f"; a later one failed: {each.failure}"
             step = f"{each.remedy or _CHECK_JOB}; {_AGAIN}"
             variant = _variant(each.cause, each.remedy, os.path.dirname(each.destination))
-            return problem(Code.BACKUP_FAILED, text, step, variant, each.remedy), whole_at
+            return problem(Code.BACKUP_FAILED, text, step, variant), whole_at
     if gap is not None and not now - last.at > max_age_seconds * 1_000_000 > 0:
         return gap, whole_at
     if now - last.at > max_age_seconds * 1_000_000:
@@ -108,7 +107,7 @@ def check_backups(
             shortage, remedy = each.shortage
             step = f"{remedy}. The next backup measures the room again"
             variant = _variant(each.shortage_kind, remedy, os.path.dirname(each.destination))
-            return problem(Code.BACKUP_DISK_LOW, f"{text}; {shortage}", step, variant, remedy), whole_at
+            return problem(Code.BACKUP_DISK_LOW, f"{text}; {shortage}", step, variant), whole_at
     if is_required and not last.is_external:
         text += "; it is not on a separate disk"
         return problem(Code.BACKUP_SAME_DISK, text, f"{step}; {_OTHER_TOOL}", scope), whole_at
@@ -132,14 +131,13 @@ def check_scheduled_backup(config: Config) -> list[Finding]:
             alarm="backup",
             is_advisory=True,
             variant=_variant(failure.cause, failure.remedy, failure.directory or ""),
-            recorded_step=failure.remedy,
         )
     ]
 
 
 def _variant(kind: str, remedy: str, directory: str) -> str:
     """Return the identity of a recorded remedy, which can name the directory of the backups."""
-    return f"{kind or remedy}:{directory}"  # versions up to 0.5.0 recorded only the remedy
+    return f"{kind or remedy}:{directory}"  # a record may have no kind
 
 
 def covering(records: Records, disks: Collection[str]) -> LastBackup | None:

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 import msgspec
-from msgspec.structs import asdict, replace
+from msgspec.structs import replace
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, FirstError, gatherResults
 from twisted.internet.interfaces import IReactorTime
@@ -59,7 +59,6 @@ from callfs.runtime.deferreds import shielded, with_timeout
 from callfs.storage.cluster_state import probe_cluster, read_registrations
 from callfs.storage.context import MICROSECONDS, StorageContext
 from callfs.storage.finding_codes import Code, Kind, Subject, about
-from callfs.storage.finding_format import EncodedFinding
 from callfs.storage.findings import Assessment, Finding, Verdict, verdict_of
 from callfs.storage.placement.assessment import judge
 from callfs.storage.placement.rules import S3_BACKEND
@@ -84,7 +83,7 @@ class SelfReport(msgspec.Struct, frozen=True):
 
     :param at: the timestamp on its clock when it completed the report.
     :param findings: empty unless checks were requested.
-    :param machine: see :func:`callfs.jobs.health.machine.machine_id`. Versions up to 0.3.0 do not send it.
+    :param machine: see :func:`callfs.jobs.health.machine.machine_id`.
     :param backups: its recorded backups, or ``None`` if they are unknown or it has no disk to record them on.
     :param is_catching_up: see :func:`callfs.jobs.health.planned.is_catching_up`.
     :param omitted_heartbeat_at: the time of the last heartbeat that it did not store because it was idle.
@@ -93,8 +92,8 @@ class SelfReport(msgspec.Struct, frozen=True):
     instance_id: str
     version: str
     at: int
-    findings: Sequence[EncodedFinding] = ()
-    machine: str | None = None
+    findings: Sequence[Finding] = ()
+    machine: str = ""
     backups: Sequence[LastBackup] | None = None
     is_catching_up: bool = False
     omitted_heartbeat_at: int | None = None
@@ -121,20 +120,10 @@ class _Round:
     reservation: Reservation | None = None
 
 
-class _EncodedAssessment(msgspec.Struct, frozen=True):
-    """The fields of an :class:`Assessment`, in the form that nodes exchange."""
-
-    instance_id: str | None
-    at: int
-    findings: list[EncodedFinding]
-    backup_at: int | None = None
-    protected_at: int | None = None
-
-
 class _Shared(msgspec.Struct, frozen=True):
     """An assessment by the holder of the maintenance lease, and the URL of each node that it has covered."""
 
-    assessment: _EncodedAssessment
+    assessment: Assessment
     nodes: dict[str, str]
 
 
@@ -237,8 +226,8 @@ class Inspector:
             return None
         if self._latest is not None and self._latest[1].at >= shared.assessment.at:
             return None if must_be_new else self._latest[1]
-        findings = [each.decode() for each in shared.assessment.findings if each.alarm != "notification"]
-        assessment = Assessment(**asdict(shared.assessment) | {"findings": findings + self.check_notifications()})
+        findings = [each for each in shared.assessment.findings if each.alarm != "notification"]
+        assessment = replace(shared.assessment, findings=findings + self.check_notifications())
         self._export(assessment, _Round(True, job_alarms=set(context.alarms.active)))
         self.peers = {node: url for node, url in shared.nodes.items() if node != self.instance_id}
         self.sees_cluster, self._latest = True, (context.clock.seconds() - age_seconds, assessment)
@@ -291,8 +280,7 @@ class Inspector:
         self._export(assessment, seen)
         self.sees_cluster = seen.nodes is not None and survey is not None
         if seen.nodes is not None and survey is not None:
-            fields = asdict(assessment) | {"findings": [EncodedFinding.of(each) for each in assessment.findings]}
-            self._shared.publish(_Shared(_EncodedAssessment(**fields), seen.nodes))
+            self._shared.publish(_Shared(assessment, seen.nodes))
         else:
             self._shared.withdraw()
         self._latest = context.clock.seconds(), assessment
@@ -397,7 +385,7 @@ class Inspector:
     async def _check_self(self, seen: _Round) -> list[Finding]:
         report = seen.reports[self.instance_id] = await self._reports.own(True, seen.in_background)
         seen.job_alarms.update(self._context.alarms.active)
-        return [replace(each.decode(), node=self.instance_id) for each in report.findings]
+        return [replace(each, node=self.instance_id) for each in report.findings]
 
     async def _check_peers(self, seen: _Round) -> list[Finding]:
         registered = await self._context.metadata.instances()
@@ -420,12 +408,7 @@ class Inspector:
             return [check_heartbeat(node, asked_at) or unreachable(node, f"not checked: {error.message}")]
         seen.reports[node.id] = report
         first = check_responding(node, (report.at - self.now()) / MICROSECONDS, asked_at)
-        found = [first, *(replace(each.decode(), node=node.id) for each in report.findings)]
-        if report.machine is None:
-            text = f"not checked on {node.id}, which runs an older version"
-            subject = about(Kind.ARRAYS_AND_BACKUPS, node.id)
-            found.append(Finding(Code.NODE_OUTDATED, subject, text, "upgrade that node", is_advisory=True))
-        return found
+        return [first, *(replace(each, node=node.id) for each in report.findings)]
 
     async def nodes(self) -> list[dict[str, Any]]:
         """Probe the registered nodes, and describe each. ``last_seen_at`` is a timestamp."""

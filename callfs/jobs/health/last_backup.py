@@ -32,7 +32,7 @@ class LastBackup(msgspec.Struct, frozen=True, kw_only=True):
     :param at: when the backup was made, in microseconds since the epoch.
     :param destination: the absolute path of the backup.
     :param omits_s3: whether the store had content only in S3 that the backup lacks.
-    :param s3_choice: the option for such content. Versions up to 0.5.0 did not record it.
+    :param s3_choice: the option for such content, if it was recorded.
     :param files_elsewhere: the number of files that it lacks because only other nodes had them.
     :param is_external: whether it is on another disk than the data. :func:`record_backup` determines this.
     :param failure: why the latest attempt at a newer backup in the same directory failed, if it did.
@@ -40,7 +40,7 @@ class LastBackup(msgspec.Struct, frozen=True, kw_only=True):
     :param cause: a stable name for the cause of a failure that has a remedy.
     :param shortage: the warning and the next step, if the disk was filling up after the last backup or pruning.
     :param shortage_kind: a stable name for that next step.
-    :param is_scheduled: whether the timer made it. Versions up to 0.5.0 did not record that.
+    :param is_scheduled: whether the timer is known to have made it.
     :param last_scheduled: otherwise the timer's last backup, whose own record this one may have replaced.
     """
 

@@ -39,7 +39,7 @@ class OffsiteRecord(msgspec.Struct, frozen=True, kw_only=True):
     :param take_back: the command that makes this store the owner, if it has diverged. ``failure`` has the reason.
     :param second_writer: the evidence for another copy, if this store is the owner.
     :param is_deferred: whether only a restore has made a backup so far, which is not sent.
-    :param installation: the ID of the one that made the latest attempt. Version 0.5.0 did not record it.
+    :param installation: the ID of the one that made the latest attempt, if it was recorded.
     :param line: the number of the line of this node's last snapshot, if that is known.
     """
 

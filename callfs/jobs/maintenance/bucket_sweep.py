@@ -8,6 +8,7 @@ older candidates, and the counts with which the brakes still judge the whole buc
 from collections.abc import Callable, Sequence
 from functools import cached_property
 from itertools import batched
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -22,8 +23,8 @@ from callfs.jobs.progress import StoredProgress
 from callfs.jobs.shared_results import SharedResult
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.encryption import encryption_of
+from callfs.migrations.findings import decode_finding
 from callfs.runtime.periodic_job import LeaseState, RunSkipped
-from callfs.storage.finding_format import EncodedFinding
 from callfs.storage.findings import Finding
 
 
@@ -31,7 +32,7 @@ class _Outcome(msgspec.Struct, frozen=True):
     """The number of orphaned blobs that a pass has found, and its alarm."""
 
     orphaned: int
-    alarm: EncodedFinding | None
+    alarm: dict[str, Any] | None
 
 
 class _Progress(msgspec.Struct, frozen=True):
@@ -59,7 +60,7 @@ async def read_sweep_alarm(metadata: IMetadataStore, now: Callable[[], int]) -> 
     progress = await _stored_progress(metadata, now).load() or _Progress()
     if progress.outcome is None or progress.outcome.alarm is None:
         return None
-    return progress.outcome.alarm.decode()
+    return decode_finding(progress.outcome.alarm)
 
 
 class BucketSweep(Sweep):
@@ -159,7 +160,7 @@ class BucketSweep(Sweep):
         await self._candidates.remove(sorted(seen.keys() - set(current)))
         is_settled = await self._candidates.add(current) and verdict is Verdict.OK and not found.has_overflowed
         settled_at = found.before_at if is_settled else (await self._load()).settled_at
-        outcome = _Outcome(found.orphaned_blob_count, None if alarm is None else EncodedFinding.of(alarm))
+        outcome = _Outcome(found.orphaned_blob_count, msgspec.to_builtins(alarm))
         await self._progress.save(_Progress(settled_at, outcome=outcome))
         self._publish(outcome)
 

@@ -121,7 +121,7 @@ class Repair:
         )
         if others is not None:
             # The mark adds the file to the layout index, lets the store lower its tolerance, and keeps other
-            # nodes from relying on this blob. An upgrade to format 3 indexes all files.
+            # nodes from relying on this blob.
             await self._metadata.apply(MarkDamaged(at=at, inode_id=inode.id, damaged=(finding.blob_id,)))
             if not finding.is_replaceable and finding.kind is not FindingKind.MISSING_BLOB:
                 raise BadRequest(

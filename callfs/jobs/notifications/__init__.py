@@ -6,7 +6,6 @@ last told. Each node keeps the receipts in a file, and the nodes exchange them d
 
 - ``receipts``: the receipts and their file
 - ``rules``: decides whether a message is due, without I/O
-- ``legacy_advice``: the texts by which the receipts of version 0.5.0 identify problems
 - ``messages``: the text of the messages
 - ``delivery``: sends a message or a heartbeat through a child process
 - ``sender``: that process, which alone imports Apprise

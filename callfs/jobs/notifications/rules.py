@@ -6,24 +6,19 @@ follows from its code and not its text. Each new signature is reported. A topic 
 problem, so a warning that turns into a failure is never called resolved. A signature that stays away is forgotten
 even if its topic remains, so that its return is reported.
 
-A problem that version 0.5.0 knew also has the signature of that version. Receipts hold both, and either one proves
-that the problem was reported.
-
 After a restart, a suspended orphan sweep of a disk is resolved only by the next sweep, six hours later.
 """
 
 import hashlib
-import re
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from callfs.jobs.health.redundancy import is_in_progress
-from callfs.jobs.notifications.legacy_advice import legacy_advice
 from callfs.jobs.notifications.messages import Message, is_about_kind, is_about_node, status_message, topic_of
 from callfs.jobs.notifications.receipts import Receipt
-from callfs.storage.finding_codes import Code, Kind, about
+from callfs.storage.finding_codes import Kind, about
 from callfs.storage.findings import PLANNED, Finding, Verdict, worst_first
 
 ROUND_SECONDS = 30.0
@@ -42,23 +37,10 @@ _NEED_ALL_NODES = (Kind.BACKUP, Kind.ZONES, Kind.REPAIR)
 """The subjects whose problems can be missed while any node does not respond."""
 
 
-def signatures_of(finding: Finding) -> frozenset[str]:
+def signature_of(finding: Finding) -> str:
     """Return what distinguishes the problems of one topic: their gravity, code, variant and subject name."""
-
-    def digest(*parts: str) -> str:
-        return hashlib.sha256(ascii((finding.verdict.value, finding.alarm, *parts)).encode()).hexdigest()[:8]
-
-    def legacy_digest(advice: str) -> str:
-        return digest(re.sub(r"[0-9.]+( [KMGT]?i?B\b)?", "", advice))
-
-    if finding.code is Code.UNCLASSIFIED:
-        if finding.variant:  # it holds the code and the variant of a later release
-            return frozenset({digest(finding.variant, finding.subject.name)})
-        return frozenset({legacy_digest(finding.next_step)})
-    signatures = {digest(f"{finding.code}/{finding.variant}", finding.subject.name)}
-    if (advice := legacy_advice(finding)) is not None:
-        signatures.add(legacy_digest(advice))
-    return frozenset(signatures)
+    parts = finding.verdict.value, finding.alarm, f"{finding.code}/{finding.variant}", finding.subject.name
+    return hashlib.sha256(ascii(parts).encode()).hexdigest()[:8]
 
 
 class Sightings:
@@ -81,10 +63,9 @@ class Sightings:
         """Record an assessment."""
         self.problems, self._seconds = worst_first(each for each in findings if each.needs_action), seconds
         for each in self.problems:
-            topic = topic_of(each)
-            for signature in signatures_of(each):
-                self._first_seen.setdefault((topic, signature), seconds)
-                self._signature_seen[topic, signature] = seconds
+            key = topic_of(each), signature_of(each)
+            self._first_seen.setdefault(key, seconds)
+            self._signature_seen[key] = seconds
         for each in [*self.problems, *(each for each in findings if each.variant == PLANNED)]:
             self._last_seen[topic_of(each)] = seconds
             if each.verdict is Verdict.UNKNOWN and each.subject.kind is Kind.NODE:
@@ -118,12 +99,12 @@ class Sightings:
 
     def is_confirmed(self, problem: Finding) -> bool:
         """Return whether a current problem has outlasted a round, which an election or a restart does not."""
-        first_seen = min(self._first_seen[topic_of(problem), each] for each in signatures_of(problem))
+        first_seen = self._first_seen[topic_of(problem), signature_of(problem)]
         return self._seconds - first_seen >= _CONFIRM_SECONDS
 
     def can_wait(self, problem: Finding) -> bool:
         """Return whether a job is ending a current problem, as after a planned change, and is not overdue."""
-        first_seen = max(self._first_seen[topic_of(problem), each] for each in signatures_of(problem))
+        first_seen = self._first_seen[topic_of(problem), signature_of(problem)]
         return is_in_progress(problem) and self._seconds - first_seen < PATIENCE_SECONDS
 
     def is_gone(self, topic: str, is_flapping: bool) -> bool:
@@ -158,7 +139,7 @@ def plan(receipt: Receipt, seen: Sightings, now: float, server_url: str, name: s
         problems = [each for each in problems if is_told(receipt, each) or not seen.can_wait(each)]
     current: dict[str, frozenset[str]] = {}
     for each in problems:
-        current[topic_of(each)] = current.get(topic_of(each), frozenset()) | signatures_of(each)
+        current[topic_of(each)] = current.get(topic_of(each), frozenset()) | {signature_of(each)}
     told = receipt.problems
     new = [each for each in problems if not is_told(receipt, each)]
     resolved = [topic for topic in told if seen.is_gone(topic, topic in receipt.resolved_at)]
@@ -191,22 +172,15 @@ def plan(receipt: Receipt, seen: Sightings, now: float, server_url: str, name: s
 
 def is_told(receipt: Receipt, problem: Finding) -> bool:
     """Return whether a receiver knows of a problem."""
-    return not signatures_of(problem).isdisjoint(receipt.problems.get(topic_of(problem), ()))
+    return signature_of(problem) in receipt.problems.get(topic_of(problem), ())
 
 
 def refresh(receipt: Receipt, seen: Sightings) -> Receipt:
-    """
-    Return a receipt without the problems that have ended, and with all signatures of the others.
-
-    Topics stay until they are called resolved.
-    """
+    """Return a receipt without the problems that have ended. Topics stay until they are called resolved."""
     problems = {
         topic: frozenset(each for each in signatures if not seen.has_ended(topic, each))
         for topic, signatures in receipt.problems.items()
     }
-    for problem in seen.problems:
-        if is_told(receipt, problem):
-            problems[topic_of(problem)] |= signatures_of(problem)
     if problems == receipt.problems:
         return receipt
     return replace(receipt, version=receipt.version + 1, problems=problems)

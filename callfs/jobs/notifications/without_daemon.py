@@ -12,7 +12,7 @@ from callfs.jobs.notifications.rules import (
     is_retry_due,
     is_told,
     recent_resolutions,
-    signatures_of,
+    signature_of,
 )
 from callfs.storage.findings import Finding
 
@@ -42,7 +42,7 @@ def report_once(config: Config, problem: Finding, now: float) -> list[Outcome] |
         messages = [(url, _message(config, problem, receipts[receiver_id(url)])) for url in due]
         for key, error in zip(map(receiver_id, due), deliver(messages), strict=True):
             before = receipts[key]
-            signatures = before.problems.get(topic, frozenset()) | signatures_of(problem)
+            signatures = before.problems.get(topic, frozenset()) | {signature_of(problem)}
             # An earlier receipt may be on a missing disk. Counting from the time makes this one supersede it.
             version = (before.version or int(now)) + 1
             planned = Receipt(version, now, before.problems | {topic: signatures}, recent_resolutions(before, now))

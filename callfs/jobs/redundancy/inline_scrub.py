@@ -86,7 +86,7 @@ class InlineScrub:
             Code.INLINE_DAMAGED,
             about(Kind.INLINE_CONTENT),
             f"{count_text(len(self._pending), 'small file')} damaged in the metadata, and not repaired yet",
-            "start or upgrade any other nodes, and run callfs fsck; the log names the files",
+            "start any other nodes, and run callfs fsck; the log names the files",
             Verdict.AT_RISK,
         )
         context.alarms.set("inline_damaged", finding if self._pending else None)

@@ -63,7 +63,7 @@ class FailingRepair:
 
 class Reconciler(Service):
     """
-    A service that reconciles periodically and on :meth:`kick`. It pauses during a rolling upgrade to format 3.
+    A service that reconciles periodically and on :meth:`kick`.
 
     :param context: this node's context, with its store, backends and peers open.
     :param repair_delay_seconds: how long a node must be down before its pieces are replaced.

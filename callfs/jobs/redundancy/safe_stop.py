@@ -72,7 +72,6 @@ async def check_stop(
     Return the reasons not to stop a node now.
 
     :param reserve_seconds: how long to reserve the stop if there is no such reason, or 0 for no reservation.
-    :raises callfs.errors.ServiceUnavailable: a reservation is impossible during a rolling upgrade.
     """
     held = await read_reservation(context)
     remaining_seconds = 0 if held is None else (held.value.expires_at - context.now()) / MICROSECONDS

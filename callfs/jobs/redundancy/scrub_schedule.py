@@ -87,7 +87,7 @@ async def last_request(context: StorageContext) -> int:
 
 
 async def forget_schedule(context: StorageContext, instance_id: str) -> None:
-    """Delete a node's own record, which older releases also kept for diskless nodes."""
+    """Delete a node's own record, if it has one."""
     if (stored := await _RECORDS.read(context.metadata, instance_id)) is not None:
         await context.metadata.apply(WriteRecords(at=context.now(), lock="scrub", writes=(stored.delete(),)))
 
@@ -224,7 +224,7 @@ def _read(file: Path) -> _Progress | None:
     """Return the stored state, or ``None`` if it is missing or damaged."""
     with suppress(OSError, ValueError, msgspec.DecodeError):
         text = file.read_text("ascii").strip()
-        # Earlier versions stored only the position.
+        # The file may hold only the position.
         return _Progress(after=text) if is_blob_id(text) else msgspec.json.decode(text, type=_Progress)
     return None
 

@@ -264,7 +264,6 @@ class RewindWatch(Service):
             # Nodes would otherwise write plaintext if the command that enabled encryption is lost.
             await restore_keys(store, self._context.now(), await keeper.place.fingerprints())
         keeper.timeline = new.timeline
-        # Older nodes would report a foreign file.
         if new != old and keeper.may_write():
             return await save_witness(keeper.place, new)
         return True

@@ -40,7 +40,7 @@ class UploadState(msgspec.Struct, frozen=True, omit_defaults=True):
     :param key_id: the stored key that began the upload.
     :param inside: the ID of the object's nearest closed ancestor, which the completion must not recreate as open.
     :param parts: the number and total size of the parts.
-    :param must_encrypt: whether the client demanded encryption, which requires that all nodes are upgraded.
+    :param must_encrypt: whether the client demanded encryption.
     :param plan: for a resumable upload, its :class:`callfs.fs.uploads.plan.UploadPlan` as JSON.
     :param length: the total size of a resumable upload, once it is declared.
     :param continued_by: the key that last took the upload over, or an empty string for one in the configuration.
@@ -96,7 +96,7 @@ class LinkResult(msgspec.Struct, frozen=True):
     :param is_confirmed: whether the attempt is known to have succeeded.
     :param claim_id: the claim on one of the link's uses, if they are limited.
     :param unresolved: the earlier attempts whose commands may still take effect, oldest first.
-    :param content_id: the entity tag of the file's content, or ``None`` if a node before format 7 has written it.
+    :param content_id: the entity tag of the file's content, or ``None`` if it was not recorded.
     """
 
     at: int
@@ -207,7 +207,6 @@ def is_own(principal: Principal, item: Inode, path: str) -> bool:
         return False
     if principal.level >= Level.WRITE or principal.key_id == state_of(item).key_id:
         return True
-    # Only format 7 issues a command with a token of another such key, so this changes no earlier log entry.
     plan, token = state_of(item).plan, principal.token
     if plan is None or token is None or not token.sub:
         return False

@@ -13,7 +13,7 @@ BUCKET_SETTINGS = RecordKind("bucket", bytes)
 """The encoded settings, named by :func:`record_name`."""
 
 DEFAULT_ENCRYPTION = "encryption"
-"""The setting that demands encryption. It can be set only after ``SetEncryption``, so no older node meets it."""
+"""The setting that demands encryption. It can be set only after ``SetEncryption``."""
 
 
 def record_name(name: str, bucket_id: str) -> str:

@@ -1,7 +1,7 @@
 """
 The versions of the files in a versioned bucket, and their object locks.
 
-A live file is always the newest version of its path. Each older version and each delete marker has a record in
+A live file is always the newest version of its path. Each noncurrent version and each delete marker has a record in
 :data:`VERSIONS`. If a path has records but no file, its newest record is a marker. The content of a noncurrent
 version is an item in the firm directory; see :mod:`callfs.metadata.history.items`.
 

@@ -1,5 +1,5 @@
 """
-The credentials that wrote and moved an inode. They are recorded from rules version 6, wherever history is kept.
+The credentials that wrote and moved an inode. They are recorded wherever history is kept.
 
 Each content has *edits*: its write, followed by the restores that put it back over other content. An edit also says
 since when only its credential has changed the file. The last content of anybody else is therefore found even if the

@@ -27,7 +27,7 @@ def _bounds(inode: Inode, ended_at: int) -> list[int]:
         return [*_decode(inode.headers[RESTORED]), ended_at]
     if inode.is_directory:
         return [inode.created_at, ended_at]
-    # The time of the write is truncated to milliseconds, and before format 3, a relocation did not preserve it.
+    # The time of the write is truncated to milliseconds, and may be that of a later relocation.
     return [max(inode.created_at, min(written_at(inode) + 999, inode.ctime)), ended_at]
 
 

@@ -238,7 +238,7 @@ def _file(lookups: Lookups, item: Inode, retained: Retained, slot: Sequence[Inod
     if (fate := FATES.get(lookups, document)) is not None:
         owner = fate.value.private_to
         return None if owner is None else (*slot[:-1], replace(slot[-1], mode=CLOSED_MODE, owner=owner))
-    # A move over a file does not always record the successor, and never did before rules version 4.
+    # A move over a file does not always record the successor.
     if is_occupied and not live[-1].mode & OTHERS_MAY_READ:
         former = lookups.inode(retained.file_id)
         if retained.file_id == item.id or (former is not None and _is_earlier_version(former)):

@@ -71,7 +71,7 @@ def add_trace(
 
     :param retained: where and when the inode left its path. The trace ends at its ``expires_at``.
     :param size: the size, if the inode has no blob.
-    :param keeps_acl: whether to record a file's ACL, which its move ends. This needs rules version 5.
+    :param keeps_acl: whether to record a file's ACL, which its move ends.
     """
     headers = with_explicit_periods(inode).headers or {}
     if cause is Cause.ERASED:

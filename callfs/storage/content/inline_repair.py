@@ -53,7 +53,6 @@ async def repair(context: StorageContext, blob: BlobRef, content: bytes | None) 
     """
     Rewrite inline content on all nodes, or mark its file as lost if ``content`` is ``None``.
 
-    :raises callfs.errors.ServiceUnavailable: a rolling upgrade is in progress.
     """
     inode = await context.metadata.get_by_blob(blob.id)
     if inode is None or (content is None and blob.id in damaged_ids(inode)):

@@ -128,7 +128,6 @@ def coded_placement(context: StorageContext, coding: Coding) -> ErasurePlacement
     Return the shard layout for content that is erasure-coded on request or by the configuration.
 
     :raises callfs.errors.BadRequest: erasure coding is disabled, or too many shards are requested.
-    :raises callfs.errors.ServiceUnavailable: the cluster does not support erasure coding yet.
     """
     settings = context.settings.erasure
     if not settings.enabled:

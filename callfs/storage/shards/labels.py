@@ -46,7 +46,6 @@ async def label_shards(context: StorageContext, inode: Inode, only: Container[st
 
     :param only: the IDs of the shards to label, or ``None`` for all.
     """
-    # Nodes that predate format 3 lack the route.
     if inode.blob is None:
         return
     on_disks = [shard for shard in inode.blob.shards if isinstance(shard.placement, LocalPlacement)]

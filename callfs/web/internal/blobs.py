@@ -13,11 +13,7 @@ from twisted.internet.defer import DeferredList, maybeDeferred
 from twisted.logger import Logger
 
 from callfs.backends.blob_batch import (
-    BASIC_READ_BYTES,
     BATCH_PATH,
-    BATCH_READ_LIMIT_HEADER,
-    BATCH_READS_HEADER,
-    BATCHES_HEADER,
     MAX_BATCH_BLOBS,
     MAX_BATCHED_BYTES,
     MAX_BATCHED_READ_BYTES,
@@ -80,10 +76,6 @@ _EXPECTED = re.compile(r"([0-9]{1,18}) ([0-9a-f]{64})")
 _COMPARE_CHUNK_BYTES = 256 * 1024
 _MAX_LABEL_BYTES = 64 * 1024
 _MAX_BATCH_BYTES = 4 * MAX_BATCH_BLOBS * MAX_BATCHED_BYTES
-_BATCH_READ_HEADERS = {
-    BATCH_READS_HEADER: str(BASIC_READ_BYTES),
-    BATCH_READ_LIMIT_HEADER: str(MAX_BATCHED_READ_BYTES),
-}
 _decode_batch = msgspec.msgpack.Decoder(list[BatchedBlob]).decode
 _log = Logger()
 
@@ -122,7 +114,7 @@ class InternalBlobResource:
         self._backend = backend
         self._instance_id = instance_id
 
-    @route(router, BLOBS, methods=("GET", "HEAD"), access=Access.INTERNAL)
+    @route(router, BLOBS, methods=("GET", "HEAD"), access=Access.PEER)
     async def read(self, request: Request) -> Response:
         """
         Return the content of a blob, or the part that ``Range`` selects.
@@ -132,22 +124,22 @@ class InternalBlobResource:
         """
         return await self._handle(request, _head if request.method == "HEAD" else self._read)
 
-    @route(router, BLOBS, methods=("PUT",), access=Access.INTERNAL)
+    @route(router, BLOBS, methods=("PUT",), access=Access.PEER)
     async def store(self, request: Request) -> Response:
         """Durably store the body as a new blob. Nothing is stored unless the whole body arrives."""
         return await self._handle(request, _store)
 
-    @route(router, BATCH_PATH, methods=("PUT",), access=Access.INTERNAL)
+    @route(router, BATCH_PATH, methods=("PUT",), access=Access.PEER)
     async def store_batch(self, request: Request) -> Response:
         """Durably store several small blobs. See :mod:`callfs.backends.blob_batch`."""
         return await self._respond(request, lambda backend: _store_batch(backend, request))
 
-    @route(router, BATCH_PATH, access=Access.INTERNAL)
+    @route(router, BATCH_PATH, access=Access.PEER)
     async def read_batch(self, request: Request) -> Response:
         """Return the content of several small blobs. See :mod:`callfs.backends.blob_batch`."""
         return await self._respond(request, lambda backend: _read_batch(backend, request))
 
-    @route(router, BLOBS, methods=("DELETE",), access=Access.INTERNAL)
+    @route(router, BLOBS, methods=("DELETE",), access=Access.PEER)
     async def delete(self, request: Request) -> Response:
         """Delete a blob. Deleting a missing blob succeeds."""
         return await self._handle(request, self._delete)
@@ -157,12 +149,12 @@ class InternalBlobResource:
             await backend.delete(blob_id)
         return Response(status=204)
 
-    @route(router, BLOBS + "/label", methods=("POST",), access=Access.INTERNAL)
+    @route(router, BLOBS + "/label", methods=("POST",), access=Access.PEER)
     async def label(self, request: Request) -> Response:
         """Attach a label to a shard."""
         return await self._handle(request, _label)
 
-    @route(router, BLOBS + "/label", methods=("PATCH",), access=Access.INTERNAL)
+    @route(router, BLOBS + "/label", methods=("PATCH",), access=Access.PEER)
     async def relabel(self, request: Request) -> Response:
         """Replace the path in the label of a copy."""
         return await self._handle(request, _relabel)
@@ -191,7 +183,7 @@ class InternalBlobResource:
             modified_at = None
             with suppress(BlobMissing):  # just deleted; an open reader can still read to the end
                 modified_at = (await backend.stat(blob_id)).modified_at
-            headers = _headers(reader.size, modified_at) | _BATCH_READ_HEADERS
+            headers = _headers(reader.size, modified_at)
             if (expected := request.header(VERIFY_HEADER)) is not None:
                 reader = verifying = await self._verifying(backend, self._expected_blob(blob_id, expected), reader)
                 if verifying.is_verified:
@@ -304,7 +296,7 @@ async def _store(backend: IBlobBackend, blob_id: str, request: Request) -> Respo
         else:
             stored = await _verify_existing(backend, blob_id, existing, request.body, _nonce(request))
     report = {"id": blob_id, "size": stored.size, "sha256": stored.sha256.hex()}
-    return json_response(request, report, 201, {BATCHES_HEADER: "true"})
+    return json_response(request, report, 201)
 
 
 async def _store_batch(backend: IBlobBackend, request: Request) -> Response:
@@ -321,7 +313,7 @@ async def _store_batch(backend: IBlobBackend, request: Request) -> Response:
         work.append(maybeDeferred(backend.store, blob.id, blob.data))
     outcomes: list[Any] = await shielded(DeferredList(work, consumeErrors=True))
     reported = [stored.sha256.hex() if is_stored else None for is_stored, stored in outcomes]
-    return json_response(request, reported, 201, {BATCHES_HEADER: "true"})
+    return json_response(request, reported, 201)
 
 
 async def _store_whole(backend: IBlobBackend, blob_id: str, request: Request, data: bytes) -> CommittedBlob:

@@ -20,7 +20,7 @@ class BucketReportResource:
     def __init__(self, reports: BucketReports) -> None:
         self._reports = reports
 
-    @route(router, BUCKET_REPORT, access=Access.INTERNAL)
+    @route(router, BUCKET_REPORT, access=Access.PEER)
     async def report(self, request: Request) -> BucketReport:
         """Return the report. With ``probe``, it says whether this node sees that probe object."""
         probe = request.query("probe") or ""

@@ -29,7 +29,7 @@ class Node(Protocol):
         """Read the key file again, and return its fingerprints."""
 
     async def mark(self, candidate: Fingerprints) -> None:
-        """Confirm the store's keys, and make older versions refuse the data directory and the bucket."""
+        """Confirm the store's keys, and mark the data directory and the bucket as encrypted."""
 
     async def spare_bytes(self) -> int | None:
         """Return how much the disk can take before its history is purged, or ``None`` without a disk."""

@@ -17,7 +17,7 @@ class EraseOrderResource:
         self._eraser = eraser
         self._instance_id = instance_id
 
-    @route(router, NOTIFY_ROUTE, methods=("POST",), access=Access.INTERNAL)
+    @route(router, NOTIFY_ROUTE, methods=("POST",), access=Access.PEER)
     async def notify(self, request: Request) -> Response:
         """Begin to carry out the orders that the metadata store has for this node."""
         self._eraser.wake_jobs()

@@ -17,7 +17,7 @@ class InlineContentResource:
         self._metadata = metadata
         self._headers = {INSTANCE_HEADER: instance_id, "Content-Type": "application/octet-stream"}
 
-    @route(router, "/v1/internal/inline", access=Access.INTERNAL)
+    @route(router, "/v1/internal/inline", access=Access.PEER)
     async def read(self, request: Request) -> Response:
         """Return the unverified content of the blob ``id``. It is empty if the store has none."""
         content = await self._metadata.get_content(request.query("id") or "")

@@ -8,7 +8,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from callfs.config.schema import OidcConfig
-from callfs.errors import BadRequest, Conflict, PermissionDenied, ServiceUnavailable
+from callfs.errors import BadRequest, Conflict, PermissionDenied
 from callfs.fs.accounts.groups import with_groups
 from callfs.fs.filesystem import Filesystem
 from callfs.metadata.accounts import Identity, User, check_name, is_oidc_group
@@ -72,7 +72,7 @@ class Identities:
     def _display_name(self, claims: Mapping[str, Any]) -> str:
         """Return the claimed display name. One that cannot be stored must not prevent the sign-in."""
         if isinstance(claimed := claims.get("name"), str):
-            with suppress(BadRequest, ServiceUnavailable):
+            with suppress(BadRequest):
                 return self._accounts.display_names.parse(claimed)
         return ""
 

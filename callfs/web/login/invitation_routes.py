@@ -3,7 +3,7 @@
 from typing import Annotated
 
 from klein import Klein
-from msgspec import UNSET, Meta, Struct, UnsetType
+from msgspec import Meta, Struct
 
 from callfs.auth.attempts import Attempts
 from callfs.auth.passwords import MAX_LENGTH, MIN_LENGTH
@@ -60,15 +60,11 @@ class NewInvitation(Struct):
 
 
 class _InvitedUser(Struct):
-    """
-    The invited user, and whether accepting needs a code of their second factor.
-
-    :param display_name: absent during a rolling upgrade, when none can be set.
-    """
+    """The invited user, and whether accepting needs a code of their second factor."""
 
     user: str
     needs_code: bool
-    display_name: str | UnsetType = UNSET
+    display_name: str
 
 
 class InvitationResource:

@@ -14,7 +14,6 @@ from callfs.web.responses import NO_STORE, json_response
 from callfs.web.schemas import DateTime
 from callfs.web.semantics.dates import rfc3339
 
-# This is a header because older nodes refuse an unknown field, and may answer the web UI during an upgrade.
 CONFIRM = Parameter(
     "X-CallFS-Require-Confirmation",
     "true: the session can create keys and other credentials only soon after a proof of identity.",

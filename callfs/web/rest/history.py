@@ -1,8 +1,4 @@
-"""
-The history of entries: ``/v1/history``, ``/v1/rollback``, ``/v1/timeline`` and ``/v1/trash-access``.
-
-The routes are separate from ``/v1/files``, because an older node would ignore a version and use the live file.
-"""
+"""The history of entries: ``/v1/history``, ``/v1/rollback``, ``/v1/timeline`` and ``/v1/trash-access``."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Annotated, Any, Literal
@@ -145,7 +141,7 @@ class Device(Struct, kw_only=True):
     """
     The credential that made a change.
 
-    :param kind: config is any of the user's keys in the configuration. Releases up to 0.5.0 recorded only the user.
+    :param kind: config is any of the user's keys in the configuration.
     :param key_id: the ID of a key or session.
     :param label: its label, if it has one. Only its user and administrators get this field and the next.
     :param ended: present if it no longer works.
@@ -471,7 +467,6 @@ class HistoryResource:
         result may differ from the state at that time.
 
         With user or key, the later changes of others stay, and the path / stands for everything that you can write.
-        Releases up to 0.5.0 refuse these parameters with 400.
         """
         await _check_query_only(request, _ROLLBACK_PARAMETERS)
         page = await self._roll_back(request)
@@ -488,7 +483,7 @@ class HistoryResource:
             )
             for step in page.steps
         ]
-        # Older clients judge the result only by the problems and the warnings.
+        # A client may judge the result only by the problems and the warnings.
         warnings = [
             *page.warnings,
             *(f"{way.description} no longer works for the recovered files" for way in page.lost),
@@ -547,8 +542,7 @@ class HistoryResource:
         """
         Count the changes at and below a path that you can write, in 24 equal periods.
 
-        Repeat the request with next_cursor until there is none, and add up the pages. Releases up to 0.6.0 respond
-        with 404.
+        Repeat the request with next_cursor until there is none, and add up the pages.
         """
         timeline, cursor = await self._history.timeline(
             request.principal,

@@ -117,7 +117,7 @@ def document(rows: Sequence[RouteEntry], external_url: str) -> Schema:
     paths: Schema = {}
     for row in sorted((*rows, *token_writes(rows)), key=lambda row: row.pattern):
         operations = _operations(row)
-        for method in () if row.access is Access.INTERNAL else row.methods:
+        for method in () if row.access.is_internal else row.methods:
             if method not in operations:
                 raise LookupError(f"the route {method} {row.pattern} has no description")
             paths.setdefault(row.pattern, {})[method.lower()] = _describe(row, method, operations[method], schemas)

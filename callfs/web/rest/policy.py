@@ -172,7 +172,6 @@ class _Effective(Struct):
     :param held: a reduction of firm retention that is held back.
     :param s3: the versioning and lifecycle rules that were set through the S3 API, if any.
     :param may_publish: present if the bucket sets who may publish in it.
-    :param sharing: absent during a rolling upgrade.
     """
 
     storage: _EffectiveStorage
@@ -181,8 +180,8 @@ class _Effective(Struct):
     history: _EffectiveHistory
     held: _Held | None
     s3: _Bucket | None
+    sharing: _Value
     may_publish: _Value | UnsetType = UNSET
-    sharing: _Value | UnsetType = UNSET
 
 
 class PolicyEstimate(Struct):
@@ -214,7 +213,7 @@ class Policy(Struct):
     :param history_warnings: the history fields that have no effect, and why.
     :param quota_warnings: says so if the directory's quota is below its usage.
     :param estimate: present with dry_run.
-    :param sharing: null if it is inherited. It is present only if all nodes honor X-CallFS-Readers.
+    :param sharing: null if it is inherited.
     """
 
     path: str
@@ -226,8 +225,8 @@ class Policy(Struct):
     warnings: list[str]
     history_warnings: list[str]
     quota_warnings: list[str]
+    sharing: str | None
     estimate: PolicyEstimate | UnsetType = UNSET
-    sharing: str | UnsetType | None = UNSET
 
 
 class _OwnPolicy(Struct):
@@ -352,17 +351,15 @@ def _describe(
         history=_EffectiveHistory(**_values(view.history.effective)),
         held=held and _Held(held[0], rfc3339(held[1])),
         s3=None if bucket is None else _bucket(bucket),
+        sharing=_Value(**asdict(view.sharing)),
         may_publish=_Value(**asdict(view.may_publish)) if view.may_publish.source else UNSET,
     )
     storage, history = _Storage(**msgspec.to_builtins(view.own)), msgspec.convert(view.history.own, _History)
     quotas = Quota.of(view.quota), Quota.of(view.child_quota)
-    policy = Policy(
-        path, storage, *quotas, history, effective, view.warnings, view.history.warnings, excess, estimate
+    sharing = str(view.sharing.value) if view.sharing.source == path else None
+    return Policy(
+        path, storage, *quotas, history, effective, view.warnings, view.history.warnings, excess, sharing, estimate
     )
-    if view.sharing is not None:
-        effective.sharing = _Value(**asdict(view.sharing))
-        policy.sharing = str(view.sharing.value) if view.sharing.source == path else None
-    return policy
 
 
 def _bucket(found: BucketPolicy) -> _Bucket:

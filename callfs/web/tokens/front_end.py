@@ -28,7 +28,7 @@ from callfs.web.query import MUTATING_METHODS
 from callfs.web.routing import Access
 from callfs.web.server.http.front_end import FrontEnd, FrontEnds, Incoming, Upgraded
 from callfs.web.server.http.request_head import RequestHead, tokens
-from callfs.web.tokens.allow_list import DOWNLOAD, check_request, rule_for
+from callfs.web.tokens.allow_list import check_request, rule_for
 
 PREFIX = "/t/"
 
@@ -103,8 +103,6 @@ class TokenFrontEnd(RestFrontEnd):
         if token is not None:
             check_period(token, now)  # only once, so that a slow upload survives the expiry
         rule = rule_for(entry, method)
-        if token is not None and rule is not DOWNLOAD:
-            principal = replace(principal, token=token.without_download_claims())
         incoming.body.sender = Sender(principal, partial(self.authenticate, incoming, entry.access))
         request = incoming.request(principal, target or route.target())
         if token is not None:
@@ -125,7 +123,7 @@ class TokenFrontEnd(RestFrontEnd):
         text = bearer_token(head.headers["authorization"]) if "authorization" in head.headers else None
         if text is None:
             text = split_prefix(head.path)[0].removeprefix(PREFIX)
-        elif access is Access.INTERNAL or not self._authenticator.is_token(text):
+        elif access.is_internal or not self._authenticator.is_token(text):
             return await super().authenticate(incoming, access)
         principal = await self._authenticator.verify_token(text, incoming.client_address)
         assert principal.token is not None

@@ -201,7 +201,7 @@ class InternalUploadResource:
         self._users = filesystem.users
         self._instance_id = filesystem.instance_id
 
-    @route(router, "/v1/internal/uploads/{id}", methods=(*_METHODS, "POST"), access=Access.INTERNAL)
+    @route(router, "/v1/internal/uploads/{id}", methods=(*_METHODS, "POST"), access=Access.PEER)
     async def handle(self, request: Request) -> Response:
         """Query, append to or terminate an upload, or convert it to a blob, on behalf of a user of another node."""
         response = await tus_response(request, self._handle(request))

@@ -20,9 +20,7 @@ from tests.fs.test_stored_crc import with_fixed_crc
 from tests.support.daemon import callfs
 from tests.support.damage import flip
 from tests.support.encryption import enable, encryption, flip_bit
-from tests.support.raftcluster import RaftCluster, running_raft_cluster
-from tests.support.s3_api import new_bucket, refused, s3_client, s3_settings, target_of
-from tests.support.waiting import eventually
+from tests.support.s3_api import new_bucket, refused, s3_client, target_of
 
 PARTS = with_fixed_crc(FIRST), with_fixed_crc(FIRST[::-1])
 """Different content with the same size and CRC."""
@@ -165,29 +163,3 @@ def test_files_that_have_kept_a_crc_digest(start_s3, tmp_path):
         succeeds(node, "export", str(tmp_path / "export"))
     run("sync", f":/{bucket}/whole", f":/{bucket}/coded")
     check_file(node, f"/{bucket}/coded/f", SHORT)
-
-
-@pytest.mark.full
-def test_an_upgrade_from_format_4(tmp_path, format_4_code):
-    def mixed(folder, settings, nodes):
-        cluster = RaftCluster(folder, settings, nodes)
-        cluster.nodes[0].write_config(s3_settings(host=cluster.nodes[0].host))
-        cluster.nodes[2].fresh, cluster.nodes[2].environment = True, {"PYTHONPATH": str(format_4_code)}
-        return cluster
-
-    with running_raft_cluster(tmp_path, make=mixed) as cluster:
-        new, _, old = cluster.nodes
-        for writer, reader, small in ((new, old, FIRST[:90_000]), (old, new, FIRST[1:90_001])):
-            assert writer.client().put("/small", small).status in (200, 201)
-            check_file(reader, "/small", small)
-        upload = begin(new, PARTS[0])
-        assert not has_crc_digest(new.blob_of(PARTS[0]))
-        old.environment = {}
-        old.restart()
-        eventually(
-            lambda: new.client("carol").request("PATCH", "/v1/policy/", b'{"sharing":"explicit"}').status == 200
-        )
-        upload.add(PARTS[1])
-        assert [has_crc_digest(blob) for node in cluster.nodes for blob in node.blobs_of(PARTS[1])] == [True, True]
-        flip(new.blob_of(PARTS[1]), 0)
-        check_completion(upload, new, *PARTS)

@@ -50,7 +50,7 @@ def test_only_the_allow_list_accepts_tokens(app):
             is_socket
             or entry.pattern.startswith("/dav")
             or "PROPFIND" in entry.methods
-            or (entry.access is Access.INTERNAL and not app.in_url)
+            or (entry.access.is_internal and not app.in_url)
         )
         for method in set(entry.methods) - {"OPTIONS"}:
             places = [app.foreign, app.bob, app.top]

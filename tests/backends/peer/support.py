@@ -27,7 +27,9 @@ from callfs.backends.peer.registry import Peers
 from callfs.backends.peer.requests import PeerContext
 from callfs.backends.peer.suspicion import SuspicionTable
 from callfs.backends.peer.tls import VerifiedPeers
+from callfs.config.node_token import node_token
 from callfs.config.secret import Secret
+from callfs.formats import FORMAT, FORMAT_HEADER
 from callfs.model import Instance
 from callfs.runtime.threads import ThreadRunner
 from callfs.web.credentials import RequestAuthenticator
@@ -41,7 +43,8 @@ from tests.support.site import Counted
 
 HERE, THERE = "node-1", "node-2"
 SECRET, API_KEY = "internal-secret-of-peers", "alice-key-number-1"
-BEARER = {"Authorization": f"Bearer {SECRET}"}
+AS_PEER = {FORMAT_HEADER: str(FORMAT)}
+BEARER = {"Authorization": f"Bearer {SECRET}", **AS_PEER}
 
 reactor: Any = global_reactor
 
@@ -85,7 +88,10 @@ class Holder:
     ) -> None:
         self.metrics = Counted()
         self.events: list[dict[str, Any]] = []
-        keys = ApiKeys(b"pepper", {"alice": [API_KEY]}, internal_secrets=[secret])
+        keys = ApiKeys(b"pepper", {})
+        keys.replace(
+            {"alice": [API_KEY]}, internal_secrets=[secret], node_tokens=[node_token(Secret(secret), instance_id)]
+        )
         self.site = CallFSSite(
             [unguarded.blob_resource(backend, instance_id)],
             settings=settings or SiteSettings(),
@@ -161,7 +167,6 @@ def make_client(
         secrets=[Secret(secret)],
         policy=policy or VerifiedPeers(),
         connect_seconds=timeout_seconds,
-        uses_tokens=lambda: False,
         buffer_bytes=lambda: transfer_memory().buffer_bytes,
     )
     case.addCleanup(client.close)

@@ -14,6 +14,7 @@ from twisted.trial.unittest import TestCase
 from zope.interface import implementer
 
 from callfs.backends.interfaces import BlobMissing, IBlobBackend, IStagedBlob
+from callfs.backends.peer.client import Recipient
 from callfs.errors import InsufficientStorage, PayloadTooLarge, PeerUnavailable
 from callfs.runtime.deferreds import returns_deferred
 from callfs.web.server.http.context import SiteSettings
@@ -146,6 +147,7 @@ class WrongAnswerTests(PeerFaultCase):
         kept = await put(backend, b"kept")
         holder = Holder(self, backend, instance_id="node-3")
         blobs = await self.blobs_of(holder.url)
+        blobs._peer.recipient = Recipient(THERE, has_disk=True)  # the other node would refuse a token
         for call in (blobs.open(kept), blobs.open(new_id()), blobs.stat(kept), blobs.delete(kept)):
             await self.assertFailure(call, PeerUnavailable)
         staged = await blobs.stage(new_id())

@@ -30,13 +30,13 @@ class KnowingTests(TestCase):
         verifyObject(IPeers, make_peers(self))
 
     async def test_configured(self) -> None:
-        """A configured node is reached without asking who is registered."""
+        """A configured node is reached although it is not registered. One lookup decides on its credentials."""
         backend = make_local(self)
         peers = make_peers(self, {THERE: Holder(self, backend).url + "/"}, registry=self.registry)
         blob_id = await put(await peers.blobs(THERE), b"data")
         assert await get(backend, blob_id) == b"data"
         assert (await peers.blobs(THERE)).name == "localfs"
-        assert self.registry.asked == 0
+        assert self.registry.asked == 1
 
     async def test_registered(self: Any) -> None:
         """A node that registers itself is known from then on, and asked about once."""

@@ -48,13 +48,15 @@ SIZE = 24 * MIB
 DATA = content(SIZE)
 _RANGE = re.compile(rb"range: *bytes=(\d+)-", re.IGNORECASE)
 
+CREDENTIALS = "".join(f"{name}: {value}\r\n" for name, value in BEARER.items())
+
 
 def get(address: tuple[str, int], blob_id: str, more: str = "") -> Deferred[tuple[bytes, bytes]]:
     """The head of an answer, and as much of its body as comes."""
 
     def run() -> tuple[bytes, bytes]:
         with socket.create_connection(address, timeout=30) as connection:
-            lines = f"Host: x\r\nConnection: close\r\nAuthorization: {BEARER['Authorization']}\r\n{more}"
+            lines = f"Host: x\r\nConnection: close\r\n{CREDENTIALS}{more}"
             connection.sendall(f"GET /v1/internal/blobs/{blob_id} HTTP/1.1\r\n{lines}\r\n".encode())
             pieces = []
             try:
@@ -154,7 +156,7 @@ class RelayTests(_Case):
         before = len(open_descriptors())
         with socket.create_connection(address) as connection:
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
-            lines = f"Host: x\r\nAuthorization: {BEARER['Authorization']}\r\n"
+            lines = f"Host: x\r\n{CREDENTIALS}"
             connection.sendall(f"GET /v1/internal/blobs/{blob_id} HTTP/1.1\r\n{lines}\r\n".encode())
             await deferToThread(connection.recv, 100_000)
             await moment(0.1)

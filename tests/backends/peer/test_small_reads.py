@@ -6,8 +6,6 @@ from twisted.trial.unittest import TestCase
 
 from callfs.backends.blob_batch import (
     BATCH_PATH,
-    BATCH_READ_LIMIT_HEADER,
-    BATCH_READS_HEADER,
     MAX_BATCH_BLOBS,
     MAX_BATCHED_READ_BYTES,
 )
@@ -36,7 +34,6 @@ class HolderTests(TestCase):
         self.blobs = await make_peers(self, {THERE: self.holder.url}).blobs(THERE)
         ids = [new_id() for _ in contents]
         await gatherResults([self.backend.store(*blob) for blob in zip(ids, contents, strict=True)])
-        await get(self.blobs, ids[0])  # the response announces batches
         return ids
 
     async def check_requests(self, contents, expected):
@@ -88,8 +85,8 @@ class HolderTests(TestCase):
 
 
 class ScriptedTests(TestCase):
-    async def scripted(self, on_batch, announced=None, **options):
-        """Return the backend of a peer, which announces batches if there is a script for them."""
+    async def scripted(self, on_batch, **options):
+        """Return the backend of a peer that answers batches with a script."""
 
         def script(connection):
             is_batch = BATCH_PATH.encode() in connection.received
@@ -97,9 +94,7 @@ class ScriptedTests(TestCase):
             if is_batch:
                 on_batch(connection)
             else:
-                connection.answer(
-                    "200 OK", (announced or {BATCH_READS_HEADER: "true"}) if on_batch else {}, b"data"
-                )
+                connection.answer("200 OK", {}, b"data")
 
         self.observed = Observed()
         peers = make_peers(self, {THERE: ScriptedPeer(self, script).url}, observer=self.observed, **options)
@@ -107,35 +102,13 @@ class ScriptedTests(TestCase):
         assert await get(blobs, new_id()) == b"data"
         return blobs
 
-    async def test_an_earlier_version_is_not_asked_for_larger_blobs(self):
-        blobs = await self.scripted(lambda _: self.fail("a batch was sent"))
-        assert await blobs.read_batched(new_id(), 16 * 1024 + 1) is None
-        assert self.opens() == 1
-
-    async def test_each_peer_sets_its_limit(self):
-        answer = "200 OK", {}, msgspec.msgpack.encode([b"data"])
-        for extra, limit in (
-            ({}, 65536),
-            ({BATCH_READ_LIMIT_HEADER: "many"}, 65536),
-            ({BATCH_READ_LIMIT_HEADER: "100000"}, 100_000),
-            ({BATCH_READ_LIMIT_HEADER: "99999999"}, MAX_BATCHED_READ_BYTES),
-        ):
-            blobs = await self.scripted(lambda each: each.answer(*answer), {BATCH_READS_HEADER: "65536", **extra})
-            assert [await blobs.read_batched(new_id(), size) for size in (limit, limit + 1)] == [b"data", None]
-
     def opens(self):
         return self.observed.requests.count((THERE, "open"))
 
-    async def test_an_earlier_version_gets_no_batch(self):
-        blobs = await self.scripted(None)
-        assert await blobs.read_batched(new_id(), 4) is None
-        assert (self.opens(), self.observed.failures) == (1, [])
-
-    async def test_an_unusable_response_ends_batching(self):
+    async def test_an_unusable_response_leaves_each_read_to_its_own_request(self):
         for status, body in (("405 No", b""), ("200 OK", b"\xc1"), ("200 OK", msgspec.msgpack.encode([b"data"]))):
             blobs = await self.scripted(lambda connection, answer=(status, {}, body): connection.answer(*answer))
             assert await gatherResults([blobs.read_batched(new_id(), 4) for _ in range(2)]) == [None, None]
-            assert await blobs.read_batched(new_id(), 4) is None
             assert self.opens() == 2
 
     async def test_a_lost_connection_counts_once_for_the_breaker(self):

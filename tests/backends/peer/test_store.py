@@ -221,8 +221,7 @@ class StoreTests(TestCase):
     async def test_a_disk_that_is_full_of_protected_history(self):
         reworded = HistoryProtected.of("the disk")
         reworded.message = "other words"
-        of_0_6_0 = InsufficientStorage("the disk is full, and recently deleted and overwritten files are protected")
-        for error, is_protected in ((reworded, True), (of_0_6_0, True), (InsufficientStorage("full"), False)):
+        for error, is_protected in ((reworded, True), (InsufficientStorage("full"), False)):
             body = error_response(error).body
             blobs = await self.scripted(lambda peer, body=body: peer.answer("507 Insufficient Storage", body=body))
             found = await self.assertFailure(blobs.store(new_id(), b"data"), InsufficientStorage)

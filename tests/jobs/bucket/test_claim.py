@@ -21,7 +21,6 @@ from callfs.jobs.bucket.claim import (
 from callfs.jobs.maintenance.fsck_hold import held_blobs
 from callfs.jobs.purge.early_tiering import EarlyTiering
 from callfs.metadata.commands import WriteRecords
-from callfs.metadata.features import Feature
 from callfs.metadata.records import SetRecord, prefix_range
 from callfs.storage.settings import JanitorSettings
 from tests.support import unguarded
@@ -180,10 +179,6 @@ class ClaimTests(EngineCase):
         assert await self.alarms() == [False, False]
         await self.intervals(5, returned)
         assert returned.is_sole
-
-    async def test_older_nodes_see_no_claim(self):
-        self.store.supports = lambda feature: feature < Feature.FORMAT_6
-        assert ((await self.start(self.store, "a")).is_sole, self.bucket.data) == (True, None)
 
     @follows_advice("callfs.jobs.bucket.claim", "make the object callfs-claim")
     async def test_a_failed_check_stops_deletions_and_says_so(self):

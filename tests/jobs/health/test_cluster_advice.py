@@ -239,12 +239,11 @@ class TestAdvice(AdviceCase):
         await self.has_ended()
 
     @follows_advice("callfs.jobs.health.store", "synchronize both", "check that the metadata store is available")
-    @follows_advice("callfs.jobs.health.inspector", "upgrade that node")
     async def test_peers_that_respond(self):
         await self.advance(600)
         await self.heartbeat(NODE, SECOND)
         self.reported[SECOND] = {"at": 0}
-        await self.advises("synchronize both", "upgrade that node", "check that the metadata store")
+        await self.advises("synchronize both", "check that the metadata store")
         self.reported[SECOND] = {"machine": SECOND}
         await self.heartbeat()
         await self.has_ended()

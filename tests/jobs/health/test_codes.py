@@ -16,7 +16,6 @@ from callfs.jobs.health.last_backup import record_failure
 from callfs.jobs.notifications.messages import topic_for
 from callfs.jobs.notifications.rules import is_told
 from callfs.storage.finding_codes import Code, Kind, about
-from callfs.storage.finding_format import EncodedFinding
 from callfs.storage.findings import Assessment, Finding, Gap, warning
 from tests.jobs.notifications.sample_problems import receipt_after
 
@@ -35,12 +34,6 @@ def test_the_published_names():
 def test_a_finding_needs_a_code():
     with pytest.raises(TypeError, match="code"):
         Finding(subject=about(Kind.BACKUP))
-
-
-def test_the_label_from_an_old_node_yields_the_kind():
-    names = {Kind.CERTIFICATE: "raft.tls_ca_file", Kind.RECEIVER: "notifications.urls[0] (json)"}
-    for kind in Kind:
-        assert EncodedFinding(about(kind, names.get(kind, "x"), "1").label).decode().subject.kind is kind
 
 
 def test_a_count_is_not_part_of_the_topic():

@@ -9,7 +9,7 @@ from callfs.jobs.maintenance.janitor import Janitor
 from callfs.runtime.periodic_job import TRIGGER_DELAY_SECONDS
 from callfs.storage.settings import JanitorSettings
 from tests.support import unguarded
-from tests.support.engine import ALICE, DAY_SECONDS, NODE, EngineCase, read_all, settled, started
+from tests.support.engine import ALICE, DAY_SECONDS, NODE, EngineCase, read_all, redeem, settled, started
 
 
 class JanitorCase(EngineCase):
@@ -256,7 +256,7 @@ class TestLinks(JanitorCase):
         expired = (await self.filesystem.links.issue(ALICE, "/f", 60)).token
         used = (await self.filesystem.links.issue(ALICE, "/f", 86_400)).token
         fresh = (await self.filesystem.links.issue(ALICE, "/f", 86_400)).token
-        await read_all(await self.filesystem.redeem_link(used))
+        await read_all(await redeem(self.filesystem, used))
         self.janitor.startService()
         await self.advance(299)
         await self.refused(LinkExpired, self.filesystem.links.find(expired))

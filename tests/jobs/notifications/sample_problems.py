@@ -1,7 +1,7 @@
 """
 Problems from the real checks, above all those whose advice is computed.
 
-Run as a script with the code of version 0.5.0, this module printed ``tests/data/notifications-0.5.0.jsonl``.
+``tests/data/notifications-0.5.0.jsonl`` has the same problems and their receipts, as version 0.5.0 produced them.
 """
 
 from collections.abc import Iterator
@@ -9,7 +9,6 @@ from itertools import product
 from pathlib import Path
 from typing import Any
 
-import msgspec
 from msgspec.structs import replace
 
 from callfs.jobs.health import acme, backups, offsite, redundancy, store, sync_targets
@@ -67,8 +66,3 @@ def receipt_after(problem: Finding) -> Receipt:
     planned = plan(Receipt(), seen, 0, "http://a", "", True)
     assert planned is not None
     return planned.receipt
-
-
-if __name__ == "__main__":
-    for each in sample_problems():
-        print(msgspec.json.encode([each, receipt_after(each)]).decode())

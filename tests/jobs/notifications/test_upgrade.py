@@ -1,19 +1,15 @@
-"""Notifications across releases, with findings and receipts that the real version 0.5.0 has produced."""
+"""The findings and receipts that earlier releases have stored."""
 
-import hashlib
 from pathlib import Path
 
 import msgspec
 import pytest
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
-from callfs.jobs.notifications import legacy_advice
 from callfs.jobs.notifications.receipts import Receipt
-from callfs.jobs.notifications.rules import FLAPPING_SECONDS, Sightings, is_told, plan, refresh
-from callfs.storage import finding_identity
+from callfs.jobs.notifications.rules import FLAPPING_SECONDS, Sightings, is_told, plan, refresh, signature_of
+from callfs.migrations.findings import decode_finding
 from callfs.storage.finding_codes import Code, Kind, about
-from callfs.storage.finding_format import EncodedFinding
-from callfs.storage.finding_identity import acme_failure
 from callfs.storage.findings import warning
 from tests.jobs.notifications.sample_problems import receipt_after, sample_problems
 
@@ -22,10 +18,10 @@ LINES = (Path(__file__).parents[2] / "data/notifications-0.5.0.jsonl").read_byte
 
 @pytest.fixture(scope="module")
 def cases():
-    """Return each problem in new words, the same from a peer with 0.5.0, and that peer's receipt."""
-    recorded = [msgspec.json.decode(each, type=tuple[EncodedFinding, Receipt]) for each in LINES]
+    """Return each problem in new words, the same as 0.5.0 stored it, and that version's receipt."""
+    recorded = [msgspec.json.decode(each, type=tuple[dict, Receipt]) for each in LINES]
     return [
-        (replace(new, text="other words", next_step="other advice"), old.decode(), receipt)
+        (replace(new, text="other words", next_step="other advice"), old, receipt)
         for new, (old, receipt) in zip(sample_problems(), recorded, strict=True)
     ]
 
@@ -40,56 +36,43 @@ def stay_silent(receipt, problem):
     return receipt
 
 
-def test_an_upgrade_repeats_nothing_and_resolves_nothing(cases):
-    for new, old, receipt in cases:
-        assert stay_silent(stay_silent(receipt, old), new).problems == receipt_after(new).problems
+def test_the_signatures_are_those_of_0_7_0():
+    assert signature_of(warning(Code.DISK_LOW, about(Kind.DISK, "a"), "text", "step", "cause")) == "5a44004c"
 
 
-def test_an_old_sender_finds_its_signatures_in_new_receipts(cases):
+def test_a_receipt_of_0_7_0_repeats_nothing_and_resolves_nothing(cases):
+    """It also holds the signatures of 0.5.0, which are forgotten."""
     for new, _, receipt in cases:
-        ((topic, signatures),) = receipt.problems.items()
-        assert signatures <= receipt_after(new).problems[topic], new
+        both = {topic: each | {signature_of(new)} for topic, each in receipt.problems.items()}
+        assert stay_silent(replace(receipt, problems=both), new).problems == receipt_after(new).problems
+
+
+def test_a_receipt_of_0_5_0_repeats_a_problem_once(cases):
+    for new, _, receipt in cases:
+        seen = Sightings(0)
+        seen.add([new], 0)
+        planned = plan(receipt, seen, 0, "http://a", "", True)
+        assert stay_silent(planned.receipt, new).problems == receipt_after(new).problems
 
 
 def test_the_same_changes_are_news_as_before(cases):
     for first, _, old_receipt in cases:
         new_receipt = receipt_after(first)
         for second, _, other in cases:
-            was_told = old_receipt.problems == other.problems
-            assert is_told(old_receipt, second) == is_told(new_receipt, second) == was_told, (first, second)
+            assert is_told(new_receipt, second) == (old_receipt.problems == other.problems), (first, second)
 
 
-def test_the_findings_of_old_nodes_are_understood(cases):
-    for new, old, _ in cases:
+def test_an_alarm_of_0_5_0_keeps_its_subject_and_its_texts(cases):
+    for new, stored, _ in cases:
+        old = decode_finding(stored)
         assert (old.subject.kind, old.subject.label) == (new.subject.kind, new.subject.label)
-        assert old.code is (new.code if new.code is Code.ASSESSMENT_INCOMPLETE else Code.UNCLASSIFIED)
-        if new.subject.kind is Kind.NODE:
-            assert old.subject == new.subject
+        assert (old.code, old.verdict, old.alarm) == (Code.UNCLASSIFIED, new.verdict, new.alarm)
+        assert (old.text, old.next_step) == (stored["text"], stored["next_step"])
 
 
-def test_setup_explains_a_failed_order_of_either_release(cases):
-    new, old, _ = next(each for each in cases if each[0].code is Code.ACME_FAILED)
-    for each in (new, old):
-        error, remedy = acme_failure(msgspec.to_builtins(each))
-        assert (error.endswith("(x)"), remedy) == (True, "free the port")
-
-
-def test_encoded_findings_only_gain_fields(cases):
-    for (new, _, _), line in zip(cases, LINES, strict=True):
-        sent = msgspec.json.encode(EncodedFinding.of(new))
-        assert msgspec.json.decode(sent, type=EncodedFinding).decode() == new
-        old = msgspec.json.decode(line)[0] | {"text": new.text, "next_step": new.next_step, "details": new.details}
-        assert old.items() <= msgspec.json.decode(sent).items()
-
-
-def test_a_code_of_a_later_release_keeps_its_identity(monkeypatch):
-    problem = warning(Code.SANDBOX_UNAVAILABLE, about(Kind.MD_ARRAY, "md0"), "text", "step", "cause")
-    monkeypatch.delitem(finding_identity.CODES, problem.code)
-    monkeypatch.delitem(finding_identity._KINDS, problem.subject.kind)
-    received = EncodedFinding.of(problem).decode()
-    assert (received.code, received.subject.kind) == (Code.UNCLASSIFIED, Kind.OTHER)
-    assert receipt_after(received) == receipt_after(problem)
-
-
-def test_a_search_and_replace_has_not_changed_the_legacy_advice():
-    assert hashlib.sha256(msgspec.json.encode(legacy_advice._ADVICE)).hexdigest()[:8] == "c242de24"
+def test_an_alarm_of_0_7_0_and_a_new_one_are_decoded_whole(cases):
+    for new, _, _ in cases:
+        kind, name, label = new.subject
+        flat = asdict(new) | {"subject": label, "subject_kind": kind, "subject_name": name, "recorded_step": ""}
+        for stored in (flat, msgspec.to_builtins(new)):
+            assert decode_finding(msgspec.msgpack.decode(msgspec.msgpack.encode(stored))) == new

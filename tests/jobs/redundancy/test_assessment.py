@@ -101,7 +101,6 @@ def test_quorum(zones, inactive, tolerance, critical):
         (survey(cluster("a", down="a")), False),
         (survey(cluster(unchecked="a")), False),
         (survey(cluster(), is_walking=True), False),
-        (survey(cluster(), is_upgrading=True), False),
         (survey(cluster(), quorum=Quorum({"a": True, "b": True, "c": False})), False),
         (survey(cluster(), quorum=Quorum({"a": True, "b": True, "c": False}), survive=0), True),
     ],
@@ -112,7 +111,7 @@ def test_health_without_deficient_files(found, is_healthy):
 
 def test_only_a_disk_check_and_a_walk_end_without_help():
     assert [gap.is_in_progress for gap in survey(cluster(unchecked="a"), is_walking=True).gaps()] == [True, True]
-    assert [gap.is_in_progress for gap in survey(cluster(), is_upgrading=True).gaps()] == [False]
+    assert [gap.is_in_progress for gap in survey(cluster(), absent=["a"]).gaps()] == [False]
 
 
 @pytest.mark.parametrize(

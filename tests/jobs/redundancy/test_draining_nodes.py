@@ -110,13 +110,3 @@ class TestSecondCopies(ClosedCase):
         await self.put_at(SECOND, "/f")
         assert len(await self.places_of("/f")) == 2
         assert await self.is_empty()
-
-
-class TestOlderMembers(CodedCase):
-    async def test_drained_all_the_same(self) -> None:
-        """As long as a member of the cluster doesn't know of it no node is closed; draining works as before."""
-        self.store.inner.version = 1
-        await self.put_at(SECOND, "/f")
-        done = await drain_batch(self.filesystem.context, SECOND, None)
-        assert (done.moved, done.closing) == (1, False)
-        assert draining_in(await self.store.get("/")) == frozenset()

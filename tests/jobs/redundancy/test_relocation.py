@@ -26,7 +26,6 @@ from callfs.errors import (
     PreconditionFailed,
     ResourceLocked,
 )
-from callfs.fs import namespace
 from callfs.metadata.commands import AttributeChanges
 from callfs.model import Preconditions
 from tests.support.engine import ADMIN, ALICE, BOB, NODE, outcome, settled, started
@@ -198,16 +197,6 @@ class TestRefusedBeforeBytesTravel(NodesCase):
         await self.put_at(NODE, "/e/bobs", principal=BOB)
         await self.refused(PermissionDenied, self.move_at(NODE, "/e", "/e", principal=BOB, backend="s3"))
         assert await self.places_of("/e/bobs") == [self.on(NODE)]
-
-    async def test_long_path_on_a_later_page(self):
-        """Under the first metadata rules, a move is refused if it makes a path longer than 2048 bytes."""
-        self.patch(namespace, "_PAGE_SIZE", 1)
-        for name in ("a", "z" * 200):
-            await self.put_at(NODE, f"/e/{name}")
-        self.store.inner.version = 1
-        destination = ("/" + "x" * 99) * 20
-        await self.refused(InvalidPath, self.move_at(NODE, "/e", destination, backend="s3", create_parents=True))
-        assert await self.places_of("/e/a") == [self.on(NODE)]
 
 
 class TestTree(NodesCase):

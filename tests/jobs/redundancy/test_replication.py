@@ -20,8 +20,6 @@ from callfs.fs.write.spec import ExpectedDigest
 from callfs.jobs.redundancy.backoff import INITIAL_SECONDS
 from callfs.jobs.redundancy.reconciler import INTERVAL_SECONDS, Reconciler
 from callfs.jobs.redundancy.scans import scan_replicas
-from callfs.metadata.features import Feature
-from callfs.metadata.rolling_upgrade import LocalNode
 from callfs.metadata.storage.stored import with_stored
 from callfs.runtime.deferreds import MAX_CONCURRENT
 from callfs.runtime.periodic_job import TRIGGER_DELAY_SECONDS
@@ -275,17 +273,6 @@ class TestBackground(BackgroundCase):
         self.reconciler.startService()
         await self.advance(INTERVAL_SECONDS)
         assert await self.places_of("/f") == [self.on(SECOND)]
-
-    async def test_tasks_of_a_rolling_upgrade_are_done_after_it(self):
-        self.store.inner.version, self.store.node = Feature.FORMAT_2, LocalNode(NODE, "s3")
-        await self.put_at(NODE, "/f")
-        assert [each.waiting for each in await self.store.replication_backlog()] == [1]
-        assert await self.reconcile() == 0
-        assert not self.store.steps.passed["UpdateGoal"]
-        self.store.inner.version = Feature.FORMAT_3
-        await self.reconcile()
-        await self.copied("/f")
-        assert await self.store.replication_backlog() == []
 
     async def test_replaced_before(self) -> None:
         """Content that is replaced before its copy is made is forgotten; the new one is copied."""

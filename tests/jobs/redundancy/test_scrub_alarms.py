@@ -11,6 +11,7 @@ from callfs.jobs.redundancy.scrubber import RECHECK_SECONDS
 from callfs.storage.alarms import Alarms
 from tests.fs.test_coded_content import CODED, CONTENT
 from tests.jobs.redundancy.test_scrubber import ScrubCase
+from tests.support.advice import follows_advice
 from tests.support.engine import NODE
 
 
@@ -30,11 +31,12 @@ class TestRestart(ScrubCase):
         patch.restore()
         assert await self.alarms_after_a_start() == {}
 
+    @follows_advice("callfs.jobs.redundancy.inline_scrub", "start any other nodes")
     async def test_inline_content_that_cannot_be_repaired_yet(self):
         for path in ("/a", "/b"):
             await self.put_at(NODE, path, b"content")
         self.patch(self.store, "get_content", lambda _: succeed(b"damaged"))
-        patch = self.patch(inline_scrub, "repair", lambda *_: fail(ServiceUnavailable("an upgrade is in progress")))
+        patch = self.patch(inline_scrub, "repair", lambda *_: fail(ServiceUnavailable("the repair is refused")))
         for _ in range(2):
             assert "2 small files" in (await self.alarms_after_a_start())["inline_damaged"].text
         patch.restore()

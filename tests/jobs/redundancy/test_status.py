@@ -3,7 +3,7 @@
 import pytest
 from twisted.internet.defer import Deferred, gatherResults
 
-from callfs.errors import BadRequest, PeerUnavailable, PermissionDenied, ServiceUnavailable
+from callfs.errors import BadRequest, PeerUnavailable, PermissionDenied
 from callfs.fs import policies
 from callfs.fs.policies import PolicyChange, space_for_new_zone
 from callfs.jobs.redundancy.description import describe
@@ -12,7 +12,6 @@ from callfs.jobs.redundancy.safe_stop import check_stop
 from callfs.jobs.redundancy.status import list_files, read_status, take_survey
 from callfs.jobs.redundancy.walker import Walker
 from callfs.metadata.commands import RegisterInstance
-from callfs.metadata.features import Feature
 from callfs.metadata.storage.policy import StoragePolicy
 from callfs.model import Principal
 from callfs.storage.placement.assessment import FINDINGS, Condition
@@ -153,12 +152,6 @@ class PolicyTests(StatusCase):
         without = unguarded.policies(self.context_of(backends={"localfs": self.backend}))
         with pytest.raises(BadRequest, match="bucket"):
             await without.change(ADMIN, "/", PolicyChange(StoragePolicy(s3_after=1)))
-
-    async def test_a_rolling_upgrade(self):
-        self.store.inner.version = Feature.FORMAT_2
-        with pytest.raises(ServiceUnavailable):
-            await unguarded.policies(self.context).change(ADMIN, "/", PolicyChange(StoragePolicy(survive=2)))
-        assert "rolling upgrade" in (await read_status(self.context)).survey.gaps()[0].text
 
     async def test_space_for_a_new_zone(self):
         assert await space_for_new_zone(self.context, "node-4", "node-4") == 0

@@ -4,10 +4,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from callfs.config.schema import OidcConfig
-from callfs.metadata.features import Feature
 from callfs.model import Level, Principal
-from callfs.web.login.identities import Identities
 from tests.support.engine import ADMIN, ALICE
 from tests.web.rest.test_grants import RITA, GrantCase
 
@@ -64,12 +61,3 @@ class TestDisplayNames(GrantCase):
             assert await self.seen_by(principal) == {name: name.title() for name in expected.split()}, principal
         offered = (await self.send("GET", "/v1/subjects/home/rita", principal=RITA)).json()
         assert offered["display_names"] == {"alice": "Alice", "guest": "Guest", "mate": "Mate"}
-
-    async def test_a_rolling_upgrade_stores_none(self):
-        self.store.inner.version = Feature.FORMAT_4
-        order = {"user": "zoe", "display_name": "Zoë"}
-        assert (await self.rename("Alice")).status == 503
-        assert (await self.send("POST", "/v1/users", order, principal=ADMIN)).status == 503
-        claims = {"sub": "z", "preferred_username": "zoe", "name": "Zoë"}
-        name, user = await Identities(self.filesystem).user_of("issuer", claims, OidcConfig(create_users=True))
-        assert (name, user.display_name) == ("zoe", "")

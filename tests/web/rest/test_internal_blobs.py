@@ -5,6 +5,7 @@ import hashlib
 import shutil
 import threading
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -12,11 +13,13 @@ from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.threads import deferToThread
 from twisted.trial.unittest import TestCase
 
+from callfs.backends.blob_batch import BATCH_PATH
 from callfs.backends.crc_hasher import NONCE_HEADER
 from callfs.backends.interfaces import IBlobBackend
+from callfs.formats import FORMAT, FORMAT_HEADER
 from callfs.web.rest.openapi import document
 from callfs.web.server.http.context import SiteSettings
-from tests.backends.peer.support import API_KEY, BEARER, SECRET, THERE, Holder, moment
+from tests.backends.peer.support import API_KEY, AS_PEER, BEARER, SECRET, THERE, Holder, moment
 from tests.backends.support import make_local, new_folder
 from tests.contract.backends import MIB, content, get, listed, new_id, put
 from tests.support.engine import settled
@@ -62,7 +65,7 @@ class InternalCase(TestCase):
         def run() -> Answer:
             client = Client(self.holder.address, key)
             try:
-                return client.request(method, target, body, headers)
+                return client.request(method, target, body, AS_PEER | (headers or {}))
             finally:
                 client.close()
 
@@ -105,6 +108,28 @@ class AccessTests(InternalCase):
                     answer.refused(401, "AUTHENTICATION_FAILED")
             assert (await self.ask("HEAD", blob_target(blob_id), key=key)).status == 401
         assert await get(self.backend, blob_id) == b"data"
+
+    async def test_only_nodes_with_the_same_format(self) -> None:
+        """Others can neither read nor change a blob. They get 503, which tells them nothing about it."""
+        blob_id, other = await put(self.backend, b"data"), new_id()
+        requests = (
+            ("GET", blob_target(blob_id), None),
+            ("DELETE", blob_target(blob_id), None),
+            ("PUT", blob_target(other), b"other"),
+            ("GET", f"{BATCH_PATH}?blobs={blob_id}:4", None),
+        )
+
+        def send(headers: dict[str, str], key: str) -> list[Answer]:
+            with closing(Client(self.holder.address, key)) as client:
+                return [client.request(*request, headers) for request in requests]
+
+        numbers = (str(FORMAT - 1), str(FORMAT + 1), "", "new", "9" * 5000)
+        for headers in ({}, *({FORMAT_HEADER: each} for each in numbers)):
+            for answer in await deferToThread(send, headers, SECRET):
+                answer.refused(503, "SERVICE_UNAVAILABLE")
+                assert "install the same version on all nodes" in answer.json()["message"]
+        assert {answer.status for answer in await deferToThread(send, {}, API_KEY)} == {401}
+        assert [each.id for each in await self.backend.list_blobs()] == [blob_id]
 
     async def test_unknown_routes(self) -> None:
         """For a peer what isn't there is 404, and another method 405."""
@@ -395,7 +420,7 @@ class ServingTests(InternalCase):
             wire.send_request("GET", blob_target(blob_id), BEARER)
             head = wire.read_head()
             deleting = Client(self.holder.address, SECRET)
-            assert deleting.request("DELETE", blob_target(blob_id)).status == 204
+            assert deleting.request("DELETE", blob_target(blob_id), None, AS_PEER).status == 204
             deleting.close()
             return wire.read_body(head)
 

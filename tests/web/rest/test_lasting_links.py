@@ -16,7 +16,6 @@ from callfs.errors import FileNotFound, LinkNotFound, MetadataUnavailable, RateL
 from callfs.fs.links import allowance, shared
 from callfs.fs.links.tokens import LinkTokens
 from callfs.fs.types import MoveRequest
-from callfs.metadata.features import Feature
 from callfs.model import Level, Principal, Quota
 from callfs.web.links.guard import LinkLimits
 from tests.support.engine import ADMIN, ALICE, BOB, settled
@@ -102,11 +101,6 @@ class TestLifetime(LinkCase):
             await self.advance(allowance.RECOUNT_SECONDS)
             assert (await self.order(max_uses=0)).status == 503
         assert (await self.order(max_uses=0)).status == 201
-
-    async def test_rolling_upgrade(self):
-        self.store.inner.version = Feature.FORMAT_2
-        orders = ({"max_uses": 0}, {"expiry_seconds": DAY + 1}, {"expiry_seconds": DAY, "max_uses": 3})
-        assert [(await self.order(**terms)).status for terms in orders] == [503, 503, 201]
 
     def patch_value(self, target, name, value):
         self.addCleanup(setattr, target, name, getattr(target, name))

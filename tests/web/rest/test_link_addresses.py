@@ -1,10 +1,10 @@
 """Getting the address of a link again."""
 
+from unittest import mock
+
 import msgspec
 
 from callfs.fs.links.tokens import parse_token, token_hash
-from callfs.metadata.export_format import LinkRecord, feature_of
-from callfs.metadata.features import Feature
 from callfs.model import Level
 from tests.support.engine import ADMIN, ALICE, BOB
 from tests.web.rest.test_lasting_links import FILE, LinkCase
@@ -63,7 +63,6 @@ class TestAddresses(LinkCase):
         token = await self.token()
         random, signature = parse_token(token)
         link = await self.store.get_link(token_hash(random))
-        assert feature_of(LinkRecord(link=link)) is Feature.FORMAT_4
         stored = msgspec.msgpack.encode(link)
         assert not any(part in stored for part in (random, signature, token.encode()[:20]))
         self.filesystem.replace_link_secrets((b"a new secret", SECRET))
@@ -71,9 +70,11 @@ class TestAddresses(LinkCase):
         self.filesystem.replace_link_secrets((b"a new secret",))
         assert (await self.recall(token)).status == 409
 
-    async def test_a_link_from_before_the_upgrade_works_without_one(self):
-        version, self.store.inner.version = self.store.inner.version, Feature.FORMAT_3
-        token = await self.token()
-        self.store.inner.version = version
+    async def test_a_link_without_a_salt_works_but_has_no_address(self):
+        apply = self.store.apply
+        with mock.patch.object(
+            self.store, "apply", lambda command: apply(msgspec.structs.replace(command, more=msgspec.UNSET))
+        ):
+            token = await self.token()
         assert "create a new link" in (await self.recall(token)).json()["message"]
         assert await self.status(token) == 200

@@ -13,6 +13,7 @@ from callfs.fs.types import MoveRequest
 from callfs.metadata.commands import SetDirectory
 from callfs.metadata.decisions.link_uses import MAX_INTERRUPTED_SIZES
 from callfs.metadata.history.policy import HistoryPolicy
+from callfs.migrations.links import record_privacy
 from callfs.model import Delivery, Principal
 from callfs.web.links import resource
 from callfs.web.links.guard import HASH_BURST
@@ -136,10 +137,6 @@ class TestCounting(TransferCase):
                 await self.filesystem.wait_for_background_tasks()
         assert (await self.fetch(token)).code == "LINK_USED"
         previous.end(completed=False)
-
-    async def test_last_byte_counts_during_a_rolling_upgrade(self):
-        self.store.inner.version = 5
-        assert await self.statuses(await self.token(), "0-5", "0-5", "-1", "0-0") == [206, 206, 206, 410]
 
     async def test_several_uses(self) -> None:
         """As many as were ordered."""
@@ -481,12 +478,12 @@ class TestCreatorPermissions(TransferCase):
         await self.patch("/d/closed", {"mode": "0600"})
         await self.filesystem.session(BOB).move(MoveRequest(source="/open/moved", destination="/secret/later/f"))
         assert await self.statuses(tokens) == [200, 404, 404]
-        assert await self.filesystem.links.record_privacy(lambda: False)
+        await record_privacy(self.filesystem.context, self.filesystem.links, lambda: False)
         assert await self.statuses(tokens) == [200, 404, 404]
 
     async def test_an_upgraded_link_ends_when_an_ancestor_is_made_private(self):
         tokens = await self.older_links("/d/a <b>.txt")
-        await self.filesystem.links.record_privacy(lambda: False)
+        await record_privacy(self.filesystem.context, self.filesystem.links, lambda: False)
         assert await self.statuses(tokens) == [200]
         await self.patch("/d", {"mode": "0700"})
         assert await self.statuses(tokens) == [404]

@@ -69,12 +69,6 @@ class TestUserAttributes(RouteCase):
             assert (await self.send("POST", target, headers=LABELS)).code == "BAD_REQUEST"
         assert (await self.shown("/d/f"), (await self.get("/d/f")).body) == (SHOWN, b"x")
 
-    async def test_unavailable_during_a_rolling_upgrade(self):
-        await self.send("PUT", "/v1/files/f", b"x")
-        self.store.inner.version = 5
-        assert (await self.send("PUT", "/v1/files/f", b"x", LABELS)).status == 503
-        assert (await self.send("PATCH", "/v1/files/f", {"tags": {"a": ""}})).status == 503
-
     async def test_links_do_not_reveal_them(self):
         await self.send("PUT", "/v1/files/f", b"x", LABELS)
         link = (await self.send("POST", "/v1/links/generate", {"path": "/f", "expiry_seconds": 60})).json()

@@ -76,10 +76,6 @@ class TestEntityTags(WebdavCase):
             assert await self.status(method, source, to="/g", If=f"</dav/g> ([{etag}])") == 412
             assert await self.content("/g") == b"newer"
 
-    async def test_replaced_destination_during_a_rolling_upgrade(self):
-        self.store.inner.version = 5
-        await self.test_replaced_destination()
-
     async def test_other_file(self) -> None:
         """A condition on another file is checked again when the body has arrived."""
         etag = (await self.put("/other")).inode.etag

@@ -9,7 +9,7 @@ from callfs.metadata.sqlite.facts import SqliteFacts
 from callfs.metadata.system_attributes import of_content
 from callfs.model import LinkTerms, Principal
 from callfs.sharing import Intent
-from tests.support.engine import ALICE, BOB, read_all
+from tests.support.engine import ALICE, BOB, read_all, redeem
 from tests.web.webdav.case import LOCK, WebdavCase
 
 ADMIN = Principal("root", is_admin=True)
@@ -39,7 +39,7 @@ class TestReplacing(WebdavCase):
         return (await self.filesystem.links.issue(ALICE, path, 600, LinkTerms(), None)).token
 
     async def linked_content(self, token: str) -> bytes:
-        return await read_all(await self.filesystem.redeem_link(token))
+        return await read_all(await redeem(self.filesystem, token))
 
     async def test_saves(self) -> None:
         """In each way of saving, the document is private after every command, and keeps its owner and link."""
@@ -143,18 +143,6 @@ class TestReplacing(WebdavCase):
         assert await self.status("MOVE", "/new", to="/doc", If=f"</dav/doc> ({lock})") == 204
         assert (len(commands), (await self.inode("/doc")).etag) == (1, new.etag)
         assert await self.linked_content(token) == b"new"
-
-    async def test_saves_during_a_rolling_upgrade(self):
-        self.store.inner.version = 5
-        for name, steps in SAVES.items():
-            await self.put(f"/{name}/doc", b"old", mode=0o640)
-            for method, path, to in steps:
-                headers = {"to": f"/{name}/{to}"} if to else {"x_oc_mtime": "7"}
-                body = b"new" if method == "PUT" else b""
-                assert await self.status(method, f"/{name}/{path}", body, **headers) in (201, 204)
-            saved = await self.inode(f"/{name}/doc")
-            assert (saved.mode, await self.content(saved.path)) == (0o640, b"new")
-            assert saved.mtime == 7_000_000 or name == "copy"
 
     async def test_conditional_copy_keeps_the_link(self):
         await self.put("/doc", b"old", mode=0o640)

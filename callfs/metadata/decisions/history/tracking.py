@@ -125,7 +125,7 @@ def track_save(
     facts: Facts, at: int, predecessor: Inode, successor: Inode, ancestors: Sequence[Inode]
 ) -> tuple[Inode, Sequence[Effect]]:
     """
-    Apply :func:`join_document` for a command that names the predecessor, as those of rules version 4 do.
+    Apply :func:`join_document` for a command that names the predecessor.
 
     :param predecessor: the file that is being replaced, or that was renamed within the directory to make way.
     """

@@ -95,7 +95,7 @@ def succeed_renamed(
     """
     Return the file at the end of a chain as the successor of one that was renamed to make way, and the effects.
 
-    This serves the commands that name their predecessor, during a rolling upgrade.
+    This serves the commands that name their predecessor.
     A link that was created after the rename was meant for the old content, and stays.
 
     :param predecessor_id: the renamed file. If it is ``None`` or has been deleted, nothing is passed.

@@ -21,7 +21,7 @@ _encode = msgspec.msgpack.Encoder().encode
 def record(
     facts: Facts, kind: ChangeKind, at: int, user: str, before: Located | None, after: Located | None
 ) -> tuple[Effect, ...]:
-    """Return the effects that append one change. There is no feed before rules version 3."""
+    """Return the effects that append one change."""
     located = after or before
     if located is None:
         return ()

@@ -22,5 +22,4 @@ def replaced_retention(facts: Facts, at: int, garbage_not_before_at: int) -> Ret
 
 def replaced_tree_mark(facts: Facts, top: Inode) -> tuple[Effect, ...]:
     """Return the effects that give a tree that retention, in addition to its :class:`DetachTree`."""
-    # An older node would purge the tree and leave the record behind.
     return REPLACED_TREES.put(top.id, True) if facts.may_rewind else ()

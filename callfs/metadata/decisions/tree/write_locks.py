@@ -78,8 +78,7 @@ def check_limits(own: Sequence[WriteLock], is_full: bool = False) -> None:
 
 def is_too_many_locks(error: InsufficientStorage) -> bool:
     """Return whether an error comes from :func:`check_limits` instead of a full store."""
-    # A Raft leader of a version up to 0.6.0 says this only in its message, which can no longer change.
-    return "too_many_locks" in error.details or error.message.startswith("there are too many locks;")
+    return "too_many_locks" in error.details
 
 
 def refresh_lock(command: RefreshLock, facts: Facts) -> Decision:

@@ -73,7 +73,7 @@ class _Key(Struct):
     :param ssh_fingerprint: the SHA256 fingerprint of an SSH key, or null for any other key.
     :param signing: whether the key can sign tokens.
     :param last_used_at: when the key was last used, or null if no use is recorded. It can be an hour behind.
-    :param never_used: whether the key is known to be unused. Versions up to 0.5.0 recorded no uses.
+    :param never_used: whether the key is known to be unused.
     """
 
     id: str

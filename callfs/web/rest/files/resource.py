@@ -384,7 +384,6 @@ class FileResource:
         if spec.readers is not None:
             headers |= readers_header(spec.outcome(written))
         if spec.mtime == inode.mtime:
-            # This confirms the request header, which older versions ignore.
             headers["X-CallFS-MTime"] = rfc3339(inode.mtime)
         return Response(status=201 if written.created else 200, headers=headers)
 

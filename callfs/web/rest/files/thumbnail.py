@@ -44,7 +44,7 @@ class Via(Enum):
 
 def is_thumbnail_request(request: Request) -> bool:
     """Return whether a request asks for a thumbnail."""
-    # Without a size, fit and format are ignored, as in every release. Image proxies add parameters of these names.
+    # Without a size, fit and format are ignored, because image proxies add parameters of these names.
     return THUMBNAIL.name in request.parameters
 
 
