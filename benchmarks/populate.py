@@ -252,7 +252,7 @@ class _Postgres:
         self._connection = psycopg.connect(dsn, autocommit=True)
 
     def record(self, key: str) -> bytes | None:
-        rows = self._connection.execute("SELECT value FROM callfs_records WHERE key = %s", (key,)).fetchall()
+        rows = self._connection.execute("SELECT value FROM callfs_fs_records WHERE key = %s", (key,)).fetchall()
         return rows[0][0] if rows else None
 
     def begin(self) -> None:
@@ -265,17 +265,17 @@ class _Postgres:
                 copy.write_row(row)
 
     def add(self, inodes: Sequence[_Row], blobs: Sequence[_Row], contents: Sequence[_Row]) -> None:
-        self._copy(f"callfs_tree ({_INODE_COLUMNS})", inodes)
+        self._copy(f"callfs_fs_tree ({_INODE_COLUMNS})", inodes)
         columns = "inode_id, blob_id, size, sha256, role, kind"
-        self._copy(f"callfs_blobs ({columns})", ((*row, 0, "inline") for row in blobs))
-        self._copy("callfs_contents (blob_id, data)", contents)
+        self._copy(f"callfs_fs_blobs ({columns})", ((*row, 0, "inline") for row in blobs))
+        self._copy("callfs_fs_contents (blob_id, data)", contents)
 
     def finish(self, records: Sequence[_Row], foreign_entries: int) -> None:
         execute = self._connection.execute
-        execute("DELETE FROM callfs_records WHERE key = ANY(%s)", ([key for key, _ in records],))
-        self._copy("callfs_records (key, value)", records)
-        execute("UPDATE callfs_tree SET others = others + %s WHERE id = %s", (foreign_entries, ROOT_INODE_ID))
-        execute("VACUUM ANALYZE callfs_tree, callfs_blobs, callfs_contents, callfs_records")
+        execute("DELETE FROM callfs_fs_records WHERE key = ANY(%s)", ([key for key, _ in records],))
+        self._copy("callfs_fs_records (key, value)", records)
+        execute("UPDATE callfs_fs_tree SET others = others + %s WHERE id = %s", (foreign_entries, ROOT_INODE_ID))
+        execute("VACUUM ANALYZE callfs_fs_tree, callfs_fs_blobs, callfs_fs_contents, callfs_fs_records")
         execute("CHECKPOINT")
 
     def close(self) -> None:

@@ -36,10 +36,10 @@ _SETTINGS = {"metadata_store": {"pool_size": _POOL_SIZE}, "backend": {"garbage_d
 
 
 _LIVENESS_SQL: Mapping[str, Callable[[RoundTrip], bool]] = {
-    "heartbeat": lambda trip: trip.is_in_transaction_with("INSERT INTO callfs_instances"),
+    "heartbeat": lambda trip: trip.is_in_transaction_with("INSERT INTO callfs_fs_instances"),
     "lease": lambda trip: b"job/maintenance" in trip.parameters,
     "readiness": lambda trip: trip.is_in_transaction_with("current_setting('transaction_read_only')"),
-    "rewind check": lambda trip: trip.is_in_transaction_with("ARRAY(SELECT id FROM callfs_outcomes"),
+    "rewind check": lambda trip: trip.is_in_transaction_with("ARRAY(SELECT id FROM callfs_fs_outcomes"),
 }
 """The traffic that each node needs for itself, with its clock check. Everything else counts as maintenance."""
 
@@ -76,7 +76,7 @@ def _maintenance(many: StatelessCluster, one: StatelessCluster) -> Iterator[Figu
 def _sql_liveness(trips: Sequence[RoundTrip], nodes: int) -> Counter[str]:
     found = Counter({kind: sum(map(matches, trips)) for kind, matches in _LIVENESS_SQL.items()})
     # Maintenance lists the nodes with the same statement, so the clock check's share follows from its interval.
-    listings = sum(trip.is_in_transaction_with("FROM callfs_instances ORDER BY") for trip in trips)
+    listings = sum(trip.is_in_transaction_with("FROM callfs_fs_instances ORDER BY") for trip in trips)
     found["clock"] = min(listings, nodes * int(_PERIOD_SECONDS / clock.INTERVAL_SECONDS))
     return found
 

@@ -105,7 +105,7 @@ class StatelessCluster:
     def garbage_count(self) -> int:
         """Return the length of the garbage queue, without passing through the proxy."""
         with self._stores.database.connect(self._dsn) as connection:
-            return connection.execute("SELECT count(*) FROM callfs_garbage").fetchall()[0][0]
+            return connection.execute("SELECT count(*) FROM callfs_fs_garbage").fetchall()[0][0]
 
     def close(self) -> None:
         """Stop the nodes and the proxies."""

@@ -13,3 +13,19 @@ FORMAT_HEADER = "X-CallFS-Format"
 def is_current(number: int) -> bool:
     """Return whether a peer or a store with this format can be used as it is."""
     return number == FORMAT
+
+
+def check_format(number: int, what: str, error: type[Exception], may_upgrade: bool) -> None:
+    """
+    Check that stored data has the current format, or an older one that the caller will convert.
+
+    :param what: the subject of the message, such as ``the database /var/lib/callfs/callfs.sqlite3``.
+    :param error: the exception to raise otherwise.
+    """
+    if number > FORMAT:
+        raise error(
+            f"{what} has format {number}, written by a newer CallFS, but this version supports only format "
+            f"{FORMAT}; reinstall the newer version"
+        )
+    if number < FORMAT and not may_upgrade:
+        raise error(f"{what} has an older format: start the daemon once to upgrade it")

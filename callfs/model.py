@@ -499,48 +499,6 @@ class Garbage(msgspec.Struct, frozen=True):
     not_before_at: int
 
 
-class DamagedShards(msgspec.Struct, frozen=True, tag="shards", tag_field="kind"):
-    """
-    A replication target that requests a rebuild of shards rather than a replica in a given location.
-
-    Each rebuilt shard goes to the location that has the fewest shards of the file.
-
-    :param ids: the damaged or lost shards. Indexes for which the file has no shard are always rebuilt.
-    """
-
-    ids: tuple[str, ...] = ()
-
-
-class ReplicationTask(msgspec.Struct, frozen=True):
-    """
-    A task to create a replica of some content or to rebuild some of its shards.
-
-    :param target: the location of the replica, or the shards to rebuild.
-    :param by: the node responsible for the task.
-    """
-
-    target: BlobPlacement | DamagedShards
-    by: str
-
-
-class Replication(msgspec.Struct, frozen=True):
-    """
-    A replication queue entry, which requests one more copy of a file's primary blob.
-
-    :param blob_id: the primary blob, and the key of the entry. A blob is queued at most once, and only while it is
-        a file's primary copy.
-    :param due_at: the earliest time for the next attempt.
-    :param attempts: the number of failed attempts.
-    """
-
-    blob_id: str
-    inode_id: str
-    order: ReplicationTask
-    queued_at: int
-    due_at: int
-    attempts: int = 0
-
-
 class Instance(msgspec.Struct, frozen=True):
     """
     A node's registration in the metadata store.

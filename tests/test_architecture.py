@@ -322,7 +322,7 @@ def test_no_method_is_reassigned() -> None:
     methods = re.findall(r"    def (\w+)", MODULES["callfs.metadata.interfaces"].read_text())
     pattern = re.compile(rf"method-assign|\.(?<!self\.)(?:{'|'.join(methods)}) = ")
     found = {(module, text) for module, path in MODULES.items() for text in pattern.findall(path.read_text())}
-    assert found <= {("callfs.metadata.sqlite.effects", ".replications = ")}  # a field with the name of a method
+    assert not found
 
 
 def test_an_error_is_not_taken_for_a_missing_file() -> None:

@@ -86,6 +86,7 @@ def build_store(
     failpoint: Failpoint = no_failpoint,
     read_only: bool = False,
     opened: Any = None,
+    node_id: str | None = None,
 ) -> IMetadataStore:
     """
     Build the configured metadata store, without opening it. Raft stores are built elsewhere.
@@ -94,6 +95,7 @@ def build_store(
     :param read_only: for a command that runs alongside a daemon. The store is neither created nor upgraded.
     :param opened: for a store on a database server, the state that another process of this node found on opening
         it.
+    :param node_id: the node's ID, if its daemon opens the store.
     """
     kind = config.metadata_store
     timeout_seconds = config.server.metadata_op_timeout
@@ -107,6 +109,7 @@ def build_store(
             pool_size=kind.pool_size,
             read_only=read_only,
             opened=opened,
+            node_id=node_id,
             observer=observer,
             failpoint=failpoint,
         )
@@ -121,6 +124,7 @@ def build_store(
             key_prefix=kind.redis_key_prefix,
             read_only=read_only,
             opened=opened or "",
+            node_id=node_id,
             observer=observer,
         )
     return SqliteStore(

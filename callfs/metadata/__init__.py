@@ -12,7 +12,6 @@ characters. Moves can nest directories to any depth, but a request walks at most
 - ``server_store``: the base class of the stores on PostgreSQL and Redis
 - ``vacancies``, ``backup_names``: the records and names by which an editor's save is recognized
 - ``records``: the ordered record table, in which new kinds of metadata are stored
-- ``activation``: completes the upgrade of a PostgreSQL or Redis store to format 3
 - ``receipts``: the acknowledged commands by which a process notices that a database server has lost commits
 - ``single_record``: a record with a fixed name that several nodes change
 - ``timeline``: the period since such a store's last import or rewind

@@ -31,7 +31,6 @@ from callfs.model import (
     LinkTerms,
     Preconditions,
     Principal,
-    ReplicationTask,
 )
 from callfs.sharing import Intent, Sharing
 
@@ -88,7 +87,6 @@ class CreateFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True
     Create a file. Missing parent directories are created and owned by the principal.
 
     :param parent_ids: inode IDs for missing parents, at least one per ancestor of the path.
-    :param replicate: a replication task to queue in the same transaction.
     :param headers: headers stored with the file. A ``:retention`` attribute among them requests an object lock.
     :param content: the file's content if the blob is inline, or the checksums of all chunks if it is erasure-coded.
     :param mode: the mode of a new file, if not the default.
@@ -120,7 +118,6 @@ class CreateFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True
     content_type: str | None
     parent_ids: tuple[str, ...]
     preconditions: Preconditions = NO_PRECONDITIONS
-    replicate: ReplicationTask | None = None
     headers: dict[str, str] | None = None
     content: bytes = b""
     mode: int | None = None
@@ -148,7 +145,6 @@ class PutFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True, t
 
     :param garbage_not_before_at: the earliest time at which replaced blobs that are not on a local disk may be
         deleted.
-    :param replicate: a replication task to queue in the same transaction.
     :param content: see :class:`CreateFile`, which also describes the fields that follow it.
     :raises callfs.errors.PermissionDenied: the file belongs to another user.
     :raises callfs.errors.PreconditionFailed: a precondition does not hold.
@@ -167,7 +163,6 @@ class PutFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True, t
     parent_ids: tuple[str, ...]
     garbage_not_before_at: int
     preconditions: Preconditions = NO_PRECONDITIONS
-    replicate: ReplicationTask | None = None
     headers: dict[str, str] | None = None
     content: bytes = b""
     mode: int | None = None
@@ -488,14 +483,12 @@ class Relocate(Command[Relocated], omit_defaults=True, frozen=True, kw_only=True
 
     This is a compare-and-set: it succeeds only if the file still has the blobs that it had when the relocation
     began, whatever its path is now. Blobs that are no longer referenced are queued as garbage. The content ID,
-    mtime and ctime are unchanged, and the generation is incremented. The file's entry in the replication queue is
-    removed, because the replica now exists, the primary copy has changed, or ``replicate`` supersedes it.
+    mtime and ctime are unchanged, and the generation is incremented.
 
     :param expected_blob_ids: the expected value of :meth:`callfs.model.BlobRef.ids` for the file's current blob.
     :param blob: the file's new set of copies or shards, both retained and new. Shards under the same blob ID use
         the same coding, so old and new shards are compatible.
     :param content: the checksums of all chunks, if the content is newly erasure-coded.
-    :param replicate: a replication task for ``blob`` to queue in the same transaction.
     :param goal: new pins for the file.
     :param gone_nodes: nodes that are lost or given up, whose pieces do not count toward the previous tolerance.
     :raises callfs.errors.FileNotFound: no file has this ID.
@@ -510,50 +503,12 @@ class Relocate(Command[Relocated], omit_defaults=True, frozen=True, kw_only=True
     expected_blob_ids: tuple[str, ...]
     blob: BlobRef
     garbage_not_before_at: int
-    replicate: ReplicationTask | None = None
     content: bytes = b""
     goal: Goal | None = None
     gone_nodes: tuple[str, ...] = ()
 
     def locks(self) -> tuple[str, ...]:
-        return (f"inode {self.inode_id}", f"replication {self.blob.id}")
-
-
-class PostponeReplication(Command[Purged], frozen=True, kw_only=True, tag="postpone_replication"):
-    """
-    Postpone a failed replication until ``due_at``. A missing queue entry is not an error.
-
-    :param by: the node to reassign the task to, or ``None`` to keep the current node.
-    """
-
-    blob_id: str
-    due_at: int
-    by: str | None = None
-
-    def locks(self) -> tuple[str, ...]:
-        return (f"replication {self.blob_id}",)
-
-
-class QueueRepair(Command[Purged], frozen=True, kw_only=True, tag="queue_repair"):
-    """
-    Queue an immediate rebuild of a file's shards.
-
-    If a repair is already queued, these shards are added to it and the assigned node stays the same. It is not an
-    error if the file no longer exists or its content or shards have changed.
-
-    :param blob_id: the ID of the file's content blob.
-    :param damaged: the IDs of damaged or lost shards. Shards missing from the metadata are always rebuilt.
-    :param by: the node that performs the repair.
-    :return: 1 if anything was queued, otherwise 0.
-    """
-
-    inode_id: str
-    blob_id: str
-    damaged: tuple[str, ...]
-    by: str
-
-    def locks(self) -> tuple[str, ...]:
-        return (f"replication {self.blob_id}",)
+        return (f"inode {self.inode_id}",)
 
 
 class IssueLink(Command[Link], frozen=True, kw_only=True, tag="issue_link"):
@@ -743,8 +698,7 @@ class ForgetInstance(Command[Purged], frozen=True, kw_only=True, tag="forget_ins
     :param silent_since: the last heartbeat of a diskless node. A node with another heartbeat, or with a data
         directory, is then refused. It is never set in a Raft cluster.
     :return: the number of garbage queue entries removed.
-    :raises callfs.errors.Conflict: a file still has a copy on the node (drain it first), or a queued replication
-        involves it.
+    :raises callfs.errors.Conflict: a file still has a copy on the node. Drain it first.
     """
 
     instance_id: str
@@ -771,7 +725,7 @@ class BeginImport(Command[None], frozen=True, kw_only=True, tag="begin_import"):
 
 class ImportRecords(Command[None], frozen=True, kw_only=True, tag="import_records"):
     """
-    Add records. Inodes must follow their parent directories, and links and replications their files.
+    Add records. Inodes must follow their parent directories, and links their files.
 
     :param records: at most :data:`callfs.metadata.export_format.MAX_BATCH_RECORDS` records.
     :raises callfs.errors.Conflict: this import is not the active one.
@@ -807,18 +761,6 @@ class FinishImport(Command[None], frozen=True, kw_only=True, tag="finish_import"
 
     import_id: str
     store_id: str
-
-
-class Activate(Command[None], frozen=True, kw_only=True, tag="activate"):
-    """
-    Convert the locks and copy markers that format 2 kept in the root inode to records. This command is idempotent.
-
-    A Raft state applies it implicitly before the first entry that has format 3's version. The other stores apply it
-    when they are opened.
-    """
-
-    def locks(self) -> tuple[str, ...]:
-        return (paths.ROOT,)
 
 
 MAX_RECORD_WRITES = 1000
@@ -981,7 +923,7 @@ class SetDirectory(Command[Inode], omit_defaults=True, frozen=True, kw_only=True
 
 class UpdateGoal(Command[Purged], omit_defaults=True, frozen=True, kw_only=True, tag="update_goal"):
     """
-    Resolve a file's goal again from its policy. A task that format 2 queued for the file becomes part of the goal.
+    Resolve a file's goal again from its policy.
 
     :param path: where the file was found, possibly truncated.
     :param replica: a backend that should hold an additional copy.
@@ -1037,7 +979,7 @@ class RepairInline(Command[Purged], frozen=True, kw_only=True, tag="repair_inlin
 
 class SetEncryption(Command[None], frozen=True, kw_only=True, tag="set_encryption"):
     """
-    Choose the key for new content, and record its fingerprint. Older versions then refuse the store.
+    Choose the key for new content, and record its fingerprint.
 
     :param key_number: the key's number, or 0 to store new content as plaintext.
     :param except_disks: whether to encrypt only the bucket and backups.

@@ -20,20 +20,12 @@ from typing import Any
 
 import msgspec
 
-from callfs import paths
+from callfs import formats, paths
 from callfs.ids import key_number
-from callfs.model import INLINE, MAX_CHECKSUM_BYTES, BlobRef, Inode, Instance, Link, Replication
+from callfs.model import INLINE, MAX_CHECKSUM_BYTES, BlobRef, Inode, Instance, Link
 from callfs.runtime.background_hash import BackgroundSha256
 
 FORMAT = "callfs-metadata"
-VERSION = 5
-ENCRYPTED_VERSION = 6
-"""The version of the export of a store with encryption keys. Older programs would take its content for damaged."""
-OLDEST_VERSION = 1
-"""
-The oldest readable format version. Version 2 added the replication queue, version 3 inline content, version 4
-erasure-coded files, and version 5 the record table.
-"""
 
 MAX_BATCH_RECORDS = 1000
 """The maximum number of records in a batch."""
@@ -49,12 +41,13 @@ class Header(_Line, frozen=True, kw_only=True, tag="header"):
     """
     The first line.
 
+    :param version: the format of the records.
     :param store_id: the store's ID. It is exported with the records because data directories refer to it.
     :param at: the time at which the export started.
     """
 
     format: str = FORMAT
-    version: int = VERSION
+    version: int = formats.FORMAT
     store_id: str
     at: int
 
@@ -63,7 +56,7 @@ class InodeRecord(_Line, omit_defaults=True, frozen=True, kw_only=True, tag="ino
     """
     A file or directory, including the root.
 
-    :param content: the inline data: a small file's content (since version 3) or an erasure-coded file's checksums.
+    :param content: the inline data: a small file's content or an erasure-coded file's checksums.
     """
 
     inode: Inode
@@ -96,22 +89,14 @@ class InstanceRecord(_Line, frozen=True, kw_only=True, tag="instance"):
     instance: Instance
 
 
-class ReplicationRecord(_Line, frozen=True, kw_only=True, tag="replication"):
-    """A replication queue entry (since version 2)."""
-
-    replication: Replication
-
-
 class TableRecord(_Line, frozen=True, kw_only=True, tag="table"):
-    """A row of the record table (since version 5); see :mod:`callfs.metadata.records`."""
+    """A row of the record table; see :mod:`callfs.metadata.records`."""
 
     key: str
     value: bytes
 
 
-Record = (
-    InodeRecord | LinkRecord | GarbageRecord | CondemnedRecord | InstanceRecord | ReplicationRecord | TableRecord
-)
+Record = InodeRecord | LinkRecord | GarbageRecord | CondemnedRecord | InstanceRecord | TableRecord
 
 GROUPS: tuple[type[Any], ...] = (
     InodeRecord,
@@ -119,12 +104,11 @@ GROUPS: tuple[type[Any], ...] = (
     GarbageRecord,
     CondemnedRecord,
     InstanceRecord,
-    ReplicationRecord,
     TableRecord,
 )
 
 
-class Counts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class Counts(msgspec.Struct, frozen=True):
     """The number of records of each type."""
 
     inodes: int = 0
@@ -132,7 +116,6 @@ class Counts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     garbage: int = 0
     condemned: int = 0
     instances: int = 0
-    replications: int = 0
     records: int = 0
 
     @property
@@ -231,7 +214,7 @@ def _normalize(record: Record) -> Record:
     """
     Normalize a record for the tally. An inode with an overlong path is identified by its parent and name.
 
-    Earlier versions exported paths of any length, and such paths have a different form when they are read back.
+    An export may have paths of any length, and such paths have a different form when they are read back.
     """
     if not isinstance(record, InodeRecord) or paths.is_addressable(record.inode.path):
         return record

@@ -13,7 +13,7 @@ from callfs.metadata.export_format import Record
 from callfs.metadata.records import Row
 from callfs.metadata.search import Found, Search
 from callfs.metadata.selections import Selection
-from callfs.model import BlobRef, Garbage, Inode, Instance, Link, Principal, Replication
+from callfs.model import BlobRef, Garbage, Inode, Instance, Link, Principal
 
 ANY_CREATOR = ""
 """Selects the links of all users in :meth:`IMetadataStore.list_links`."""
@@ -24,8 +24,6 @@ class StoreStatistics(msgspec.Struct, frozen=True):
     Store-wide counts.
 
     :param garbage: the number of entries in the garbage queue.
-    :param replications: the number of entries in the replication queue.
-    :param repairs: the number of replication queue entries that are shard repairs.
     """
 
     files: int
@@ -33,23 +31,6 @@ class StoreStatistics(msgspec.Struct, frozen=True):
     bytes: int
     links: int
     garbage: int
-    replications: int
-    repairs: int
-
-
-class ReplicationBacklog(msgspec.Struct, frozen=True):
-    """
-    A summary of the replication queue entries assigned to one node.
-
-    :param by: the node responsible for creating the replicas.
-    :param failing: the number of ``waiting`` entries that have failed at least once.
-    :param oldest_queued_at: the time at which the oldest entry was queued.
-    """
-
-    by: str
-    waiting: int
-    failing: int
-    oldest_queued_at: int
 
 
 class StoredFile(msgspec.Struct, frozen=True):
@@ -317,12 +298,6 @@ class IMetadataStore(Interface):
 
         A store may verify the size and SHA-256 of inline content itself, and then only counts the intact blobs.
         """
-
-    def replications(now: int, by: str, limit: int = 1000) -> Deferred[Sequence[Replication]]:
-        """Return a page of the replications assigned to node ``by`` that are due at ``now``, most overdue first."""
-
-    def replication_backlog() -> Deferred[Sequence[ReplicationBacklog]]:
-        """Return the replication backlog per node. Nodes without a backlog are omitted."""
 
     def instances() -> Deferred[Sequence[Instance]]:
         """Return the registered nodes."""

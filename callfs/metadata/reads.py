@@ -10,11 +10,11 @@ from twisted.internet.defer import Deferred, fail, succeed
 
 from callfs.metadata.feed import CHANGES, name_of
 from callfs.metadata.history.items import HIDDEN_DIRECTORIES, HISTORY_PATH
-from callfs.metadata.interfaces import BlobScan, ReplicationBacklog, StoredChain, StoredFile, StoreStatistics
+from callfs.metadata.interfaces import BlobScan, StoredChain, StoredFile, StoreStatistics
 from callfs.metadata.records import Row, prefix_range
 from callfs.metadata.search import Found, Search
 from callfs.metadata.selections import Selection
-from callfs.model import ROOT_INODE_ID, BlobRef, Garbage, Inode, Instance, Link, Principal, Replication
+from callfs.model import ROOT_INODE_ID, BlobRef, Garbage, Inode, Instance, Link, Principal
 from callfs.paths import AFTER_HIDDEN, ELLIPSIS, ROOT
 from callfs.permissions import passes_ancestors
 from callfs.runtime.deferreds import gather_all
@@ -186,14 +186,6 @@ class StoreReads(ABC):
             return BlobScan([blob for blob, _ in page], len(page), page[-1][0].id if page else after_id)
 
         return self.list_blobs(after_id, limit).addCallback(scan)
-
-    def replications(self, now: int, by: str, limit: int = 1000) -> Deferred[Sequence[Replication]]:
-        """Return a page of the replication queue."""
-        return self._page(limit, self.queries.replications, now, by)
-
-    def replication_backlog(self) -> Deferred[Sequence[ReplicationBacklog]]:
-        """Return the replication backlog per node. The read timeout does not apply."""
-        return self._threaded(self.queries.replication_backlog, limited=False)
 
     def instances(self) -> Deferred[Sequence[Instance]]:
         """Return all nodes that have ever registered."""

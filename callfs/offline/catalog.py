@@ -113,7 +113,8 @@ def read_records(export: BinaryIO, reader: ExportReader) -> Iterator[Record]:
 
     :raises ExportUnreadable: the export is invalid.
     """
-    return (record for record, _, _ in _lines(export, reader))
+    yield from (record for record, _, _ in _lines(export, reader))
+    yield from reader.added
 
 
 def _lines(export: BinaryIO, reader: ExportReader) -> Iterator[tuple[Record, int, int]]:
@@ -288,6 +289,7 @@ class Inventory(FileFinder):
                         yield record
             if not is_skimming:
                 self.reader.end()
+                yield from self.reader.added
         except ExportUnreadable as error:
             raise NoBackup(f"the metadata in {self._export} is unusable: {error}") from error
         except FileDamaged as error:

@@ -4,10 +4,12 @@ import secrets
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
 from callfs.errors import CallFSError
 from callfs.ids import blob_created_at
 from callfs.jobs.maintenance.fsck_hold import HOLD_KEY, hold_record
+from callfs.metadata.commands import Command
 from callfs.metadata.export.copy_store import Import, ImportMismatch
 from callfs.metadata.export.reader import ExportUnreadable
 from callfs.metadata.export_format import Record, TableRecord, Tally, batch_records
@@ -46,10 +48,10 @@ class NewStore:
             with report.progress("Checking", tally.counts.all) as advance:
                 await self._import.check(tally, advance)
 
-    async def finish(self, store_id: str) -> None:
-        """Give the store its ID, and release it for use."""
+    async def finish(self, store_id: str, commands: Iterable[Command[Any]] = ()) -> None:
+        """Apply the commands that complete the export, give the store its ID, and release it for use."""
         with self._explaining():
-            await self._import.finish(store_id)
+            await self._import.finish(store_id, commands)
 
     @contextmanager
     def _explaining(self) -> Iterator[None]:

@@ -79,7 +79,7 @@ class RedisPool:
         self.connections_opened = 0
         self._access = access
         self._server = f"the Redis server at {access.address}"
-        self._db = db
+        self.db = db
         self._observer = observer
         self._ready: list[Connection] = []
         self._waiters: list[Deferred[None]] = []
@@ -261,8 +261,8 @@ class RedisPool:
         try:
             if login := self._access.auth_command():
                 await connection.send_request(login, self.op_timeout_seconds)
-            if self._db:
-                await connection.send_request(("SELECT", self._db), self.op_timeout_seconds)
+            if self.db:
+                await connection.send_request(("SELECT", self.db), self.op_timeout_seconds)
             await self._ping(connection)
         except (Refused, Unanswered) as fault:
             self._on_rejected(fault, connection.tls_error)

@@ -421,16 +421,16 @@ def test_postgres_on_a_full_disk(start_daemon, request):
     assert alice.delete("/old", "recursive=true").status == 204
     # A purge writes rows too. In a store that has run for a while, they fit where older ones were deleted.
     server.execute(
-        "INSERT INTO callfs_records SELECT 'z/' || n, repeat('x', 200)::bytea FROM generate_series(1, 3000) n"
+        "INSERT INTO callfs_fs_records SELECT 'z/' || n, repeat('x', 200)::bytea FROM generate_series(1, 3000) n"
     )
     for number in range(900):
         alice.stored(f"/churn/{number}", b"")
     assert alice.delete("/churn", "recursive=true&permanent=true").status == 204
-    eventually(lambda: server.execute("SELECT count(*) FROM callfs_contents") == [(600,)], what="the cleanup")
+    eventually(lambda: server.execute("SELECT count(*) FROM callfs_fs_contents") == [(600,)], what="the cleanup")
     assert alice.request("GET", "/v1/changes/").status == 200
     for _ in range(2):  # the second vacuum makes the emptied index pages reusable
-        server.execute("DELETE FROM callfs_records WHERE key LIKE 'z/%%'")
-        server.execute("DELETE FROM callfs_outcomes")
+        server.execute("DELETE FROM callfs_fs_records WHERE key LIKE 'z/%%'")
+        server.execute("DELETE FROM callfs_fs_outcomes")
         alice.stored("/tick", b"")
         server.execute("VACUUM (TRUNCATE false)")
     disk.fill(leave_bytes=MIB // 2)

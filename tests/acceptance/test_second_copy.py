@@ -170,7 +170,7 @@ def soon(probe: Callable[[], bool], what: str) -> None:
 def maintenance_holder(cluster):
     """Return the ID of the node that collects the bucket's garbage."""
     with psycopg.connect(cluster.nodes[0].settings["metadata_store"]["dsn"]) as database:
-        (value,) = database.execute("SELECT value FROM callfs_records WHERE key = 'job/maintenance'").fetchone()
+        (value,) = database.execute("SELECT value FROM callfs_fs_records WHERE key = 'job/maintenance'").fetchone()
     return msgspec.msgpack.decode(value)["holder"]
 
 

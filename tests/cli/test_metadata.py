@@ -14,7 +14,6 @@ import yaml
 
 from callfs.cli.metadata.commands import validate_export
 from callfs.metadata.commands import WriteLock
-from callfs.metadata.decisions.root_values import LOCKS
 from callfs.metadata.decisions.tree.write_locks import MAX_LOCK_CHARACTERS_PER_USER
 from callfs.metadata.export.reader import ExportReader
 from callfs.metadata.export_format import (
@@ -392,7 +391,7 @@ def test_the_locks_of_many_users() -> None:
         WriteLock(token="t", path="/", inode_id=ROOT_INODE.id, user=str(number), ends_at=1, owner=owner)
         for number in range(30)
     ]
-    root = msgspec.structs.replace(ROOT_INODE, headers={LOCKS: msgspec.json.encode(locks).decode()})
+    root = msgspec.structs.replace(ROOT_INODE, headers={"locks": msgspec.json.encode(locks).decode()})
     assert (
         validate_export(io.BytesIO(b"".join(lines([InodeRecord(inode=root)]))), lambda _: None).counts.inodes == 1
     )

@@ -10,7 +10,7 @@ where ``MyBinding`` has ``open_store`` and ``open_other`` of :class:`tests.contr
 
 from tests.contract.metadata_accounts import AccountContract
 from tests.contract.metadata_child_quotas import ChildQuotaContract
-from tests.contract.metadata_copies import RelocationContract, ReplicationContract
+from tests.contract.metadata_copies import RelocationContract
 from tests.contract.metadata_copying import CopyContract
 from tests.contract.metadata_depth import DepthContract
 from tests.contract.metadata_encryption import EncryptionContract
@@ -61,7 +61,6 @@ class MetadataContract(
     SweepContract,
     InstanceContract,
     RelocationContract,
-    ReplicationContract,
     NodesOfCopiesContract,
     MovingContract,
     RaceContract,

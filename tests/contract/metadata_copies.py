@@ -1,24 +1,21 @@
-"""The contract of metadata stores: copies of content, where they are, and the queue of those to be made."""
+"""The contract of metadata stores: copies of content, and where they are."""
 
 from typing import Any
 
 import msgspec
 
 from callfs.errors import Conflict, ContentMoved, FileNotFound, PermissionDenied
-from callfs.metadata.commands import Command, Condemn, PostponeReplication
-from callfs.metadata.interfaces import ReplicationBacklog
+from callfs.metadata.commands import Command, Condemn
 from callfs.model import (
     BlobRef,
     Inode,
     LocalPlacement,
     Placement,
     Principal,
-    Replication,
-    ReplicationTask,
     S3Placement,
 )
 from tests.contract.metadata_base import StoreTests
-from tests.support.commands import HOUR, NODE, TO_S3
+from tests.support.commands import NODE
 
 OTHER = LocalPlacement("node-2")
 S3 = S3Placement()
@@ -34,14 +31,6 @@ class CopiesTests(StoreTests):
         inode = (await self.apply(self.make.create(path, blob=blob, **fields))).inode
         return inode, blob
 
-    async def queue(self, by: str = "node-1", now: int = EVER) -> list[Replication]:
-        """What a node has to copy."""
-        return list(await self.store.replications(now, by))
-
-    async def queued_blobs(self, by: str = "node-1") -> list[str]:
-        """The first copies of which a node has to make another."""
-        return [entry.blob_id for entry in await self.queue(by)]
-
     async def due(self) -> dict[str, int]:
         """The whole garbage queue: blob to instant."""
         found = {}
@@ -53,9 +42,9 @@ class CopiesTests(StoreTests):
 
     async def rejected(self, command: Command[Any], error: type[Any]) -> None:
         """A refusal that changes neither inodes nor queues."""
-        before = await self.queue(), await self.due(), await self.store.statistics()
+        before = await self.due(), await self.store.statistics()
         await self.refused(command, error)
-        assert (await self.queue(), await self.due(), await self.store.statistics()) == before
+        assert (await self.due(), await self.store.statistics()) == before
         assert await self.store.verify() == []
 
 
@@ -202,148 +191,3 @@ class RelocationContract(CopiesTests):
         assert (await self.apply(self.make.consume_link(link.token_hash))).inode_id == inode.id
         await self.rejected(self.make.put("/f"), ContentMoved)
         await self.apply(self.make.put("/f", blob=self.make.blob(4, S3)))
-
-
-class ReplicationContract(CopiesTests):
-    """The replication queue: ``replicate``, ``PostponeReplication``, ``replications``, ``replication_backlog``."""
-
-    async def test_a_new_file_is_queued(self) -> None:
-        """With ``replicate`` the entry is there with the file, due at once; without, there is none."""
-        create, put = self.make.create("/f", replicate=TO_S3), self.make.put("/g", replicate=TO_S3)
-        await self.apply_all(create, put, self.make.create("/h"))
-        assert await self.queue() == [
-            Replication(command.blob.id, command.inode_id, TO_S3, queued_at=command.at, due_at=command.at)
-            for command in (create, put)
-        ]
-        assert (await self.store.statistics()).replications == 2
-        assert await self.store.verify() == []
-
-    async def test_each_node_has_its_own(self) -> None:
-        """A node gets what it has to make, whatever the target; the backlog counts them all."""
-        orders = [ReplicationTask(OTHER, "node-2"), ReplicationTask(S3, "a"), ReplicationTask(OTHER, "node-2")]
-        commands = [self.make.create(f"/{n}", replicate=order) for n, order in enumerate(orders)]
-        for command in commands:
-            await self.apply(command)
-        assert [entry.order for entry in await self.queue("node-2")] == [orders[0], orders[2]]
-        assert [entry.order for entry in await self.queue("a")] == [orders[1]]
-        assert await self.queue("node-1") == []
-        assert list(await self.store.replication_backlog()) == [
-            ReplicationBacklog("a", 1, 0, commands[1].at),
-            ReplicationBacklog("node-2", 2, 0, commands[0].at),
-        ]
-
-    async def test_nothing_waits(self) -> None:
-        """A store without entries has no backlog."""
-        await self.file()
-        assert list(await self.store.replication_backlog()) == []
-        assert (await self.store.statistics()).replications == 0
-
-    async def test_pages_have_what_is_due(self) -> None:
-        """Not before its time, the longest due first, at most so many."""
-        commands = [self.make.create(f"/{number:03}", replicate=TO_S3) for number in range(150)]
-        await self.apply_all(*commands)
-        ids = [command.blob.id for command in commands]
-        assert [entry.blob_id for entry in await self.store.replications(commands[9].at, "node-1")] == ids[:10]
-        assert await self.store.replications(commands[0].at - 1, "node-1") == []
-        assert [entry.blob_id for entry in await self.store.replications(EVER, "node-1", 7)] == ids[:7]
-        assert await self.queued_blobs() == ids
-
-    async def test_a_failure_postpones(self) -> None:
-        """The entry comes again at its new time, after others, with one attempt more."""
-        first, second = (self.make.create(path, replicate=TO_S3) for path in ("/f", "/g"))
-        await self.apply_all(first, second)
-        later = self.make.now + HOUR
-        for attempts in (1, 2):
-            postpone = PostponeReplication(at=self.make.tick(), blob_id=first.blob.id, due_at=later + attempts)
-            assert (await self.apply(postpone)).count == 1
-            assert await self.queued_blobs() == [second.blob.id, first.blob.id]
-            assert len(await self.queue(now=later)) == 1
-            entry = (await self.queue())[1]
-            assert entry == Replication(first.blob.id, first.inode_id, TO_S3, first.at, later + attempts, attempts)
-        assert list(await self.store.replication_backlog()) == [ReplicationBacklog("node-1", 2, 1, first.at)]
-
-    async def test_an_entry_is_handed_over(self) -> None:
-        """Another node gets it, and the first has it no more."""
-        command = self.make.create("/f", replicate=TO_S3)
-        await self.apply(command)
-        await self.apply(PostponeReplication(at=1, blob_id=command.blob.id, due_at=5, by="node-2"))
-        assert await self.queue("node-1") == []
-        (entry,) = await self.queue("node-2")
-        assert entry == Replication(
-            command.blob.id, command.inode_id, ReplicationTask(S3, "node-2"), command.at, due_at=5, attempts=1
-        )
-        assert list(await self.store.replication_backlog()) == [ReplicationBacklog("node-2", 1, 1, command.at)]
-        assert await self.store.verify() == []
-
-    async def test_postponing_what_is_not_there(self) -> None:
-        """An entry that is gone, and one that never was, are no error and aren't made."""
-        command = self.make.create("/f", replicate=TO_S3)
-        await self.apply(command)
-        await self.apply(self.make.remove("/f"))
-        for blob_id in (command.blob.id, self.make.blob().id):
-            assert (await self.apply(PostponeReplication(at=1, blob_id=blob_id, due_at=2, by="x"))).count == 0
-        assert list(await self.store.replication_backlog()) == []
-
-    async def test_new_content_takes_the_entry_away(self) -> None:
-        """The old content's entry goes with it; the new one has its own if it shall."""
-        await self.apply(self.make.create("/f", replicate=TO_S3))
-        put = self.make.put("/f", replicate=TO_S3)
-        await self.apply(put)
-        assert [(entry.blob_id, entry.queued_at) for entry in await self.queue()] == [(put.blob.id, put.at)]
-        await self.apply(self.make.put("/f"))
-        assert await self.queue() == []
-        assert await self.store.verify() == []
-
-    async def test_the_end_of_a_file_takes_the_entry_away(self) -> None:
-        """Whether it is removed, goes with its tree, or another file is moved over it."""
-        for path in ("/alone", "/tree/a/f", "/tree/g", "/over"):
-            await self.apply(self.make.create(path, replicate=TO_S3))
-        stays = self.make.create("/new", replicate=TO_S3)
-        await self.apply(stays)
-        await self.apply(self.make.remove("/alone"))
-        await self.remove_tree("/tree")
-        await self.apply(self.make.move("/new", "/over", overwrite=True))
-        assert await self.queued_blobs() == [stays.blob.id]
-        assert (await self.store.statistics()).replications == 1
-        assert await self.store.verify() == []
-
-    async def test_an_entry_follows_nothing_but_its_blob(self) -> None:
-        """Moves and new attributes leave it as it is."""
-        await self.apply(self.make.create("/a/f", replicate=TO_S3))
-        before = await self.queue()
-        await self.apply(self.make.move("/a", "/b"))
-        await self.apply(self.make.change("/b/f", mode=0o600))
-        await self.apply(self.make.move("/b/f", "/g"))
-        assert await self.queue() == before
-
-    async def test_the_copy_was_made(self) -> None:
-        """The command that names the copy takes the entry away."""
-        inode, blob = await self.file(replicate=TO_S3)
-        both = msgspec.structs.replace(blob, replicas=(self.make.copy_of(blob, S3),))
-        await self.apply(self.make.relocate(inode, both))
-        assert await self.queue() == []
-        assert list(await self.store.replication_backlog()) == []
-        assert await self.store.verify() == []
-
-    async def test_another_first_copy(self) -> None:
-        """The entry for the old first copy goes; one for the new comes if it shall."""
-        inode, blob = await self.file(replicate=TO_S3)
-        await self.apply(PostponeReplication(at=self.make.tick(), blob_id=blob.id, due_at=EVER - 1))
-        there = self.make.copy_of(blob, OTHER)
-        order = ReplicationTask(S3, "node-2")
-        command = self.make.relocate(inode, there, replicate=order)
-        inode = (await self.apply(command)).inode
-        assert await self.queue("node-1") == []
-        assert await self.queue("node-2") == [Replication(there.id, inode.id, order, command.at, command.at)]
-        await self.apply(self.make.relocate(inode, self.make.copy_of(blob, NODE)))
-        assert list(await self.store.replication_backlog()) == []
-        assert await self.store.verify() == []
-
-    async def test_another_order_for_the_same_copy(self) -> None:
-        """A kept first copy with a new order has that one alone."""
-        inode, blob = await self.file(replicate=TO_S3)
-        order = ReplicationTask(OTHER, "node-1")
-        command = self.make.relocate(inode, blob, replicate=order)
-        await self.apply(command)
-        assert await self.queue() == [Replication(blob.id, inode.id, order, command.at, command.at)]
-        assert await self.due() == {}

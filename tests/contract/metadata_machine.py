@@ -19,7 +19,6 @@ from callfs.metadata.commands import (
     Command,
     Condemn,
     DropGarbage,
-    PostponeReplication,
     Remove,
     Removed,
     TakeApart,
@@ -32,7 +31,6 @@ from callfs.model import (
     Placement,
     Preconditions,
     Principal,
-    ReplicationTask,
     S3Placement,
 )
 from tests.contract.metadata_base import StoreTests
@@ -46,9 +44,6 @@ PATHS = st.lists(NAMES, min_size=0, max_size=4).map(lambda names: "/" + "/".join
 USERS = st.sampled_from([Principal("alice"), Principal("bob"), Principal("root", is_admin=True)])
 PLACES = st.sampled_from([LocalPlacement("node-1"), LocalPlacement("node-1"), S3Placement(), INLINE])
 SHARD_PLACES = st.sampled_from([LocalPlacement("node-1"), S3Placement()])
-ORDERS = st.sampled_from(
-    [None, None, ReplicationTask(S3Placement(), "node-1"), ReplicationTask(S3Placement(), "x")]
-)
 CONDITIONS = st.sampled_from(["none", "none", "none", "any", "nothing", "current", "stale"])
 
 
@@ -68,11 +63,11 @@ class MetadataMachine(RuleBasedStateMachine):
         self.make = Commands()
         self.contents: dict[str, bytes] = {}
 
-    def content(self, size: int, place: Placement, order: ReplicationTask | None) -> dict[str, Any]:
+    def content(self, size: int, place: Placement) -> dict[str, Any]:
         """The fields of a command that writes a file."""
         if place != INLINE:
             blob = self.make.blob(size, place)
-            return {"blob": blob, "replicate": order}
+            return {"blob": blob}
         fields = self.make.small(self.make.token_bytes(size))
         self.contents[fields["blob"].id] = fields["content"]
         return fields
@@ -120,16 +115,14 @@ class MetadataMachine(RuleBasedStateMachine):
             total += count
         return total
 
-    @rule(path=PATHS, principal=USERS, place=PLACES, condition=CONDITIONS, order=ORDERS)
-    def create(
-        self, path: str, principal: Principal, place: Any, condition: str, order: ReplicationTask | None
-    ) -> None:
+    @rule(path=PATHS, principal=USERS, place=PLACES, condition=CONDITIONS)
+    def create(self, path: str, principal: Principal, place: Any, condition: str) -> None:
         """Create a file."""
         conditions = self.conditions(condition, path)
-        content = self.content(5, place, order)
+        content = self.content(5, place)
         self.both(self.make.create(path, principal=principal, preconditions=conditions, **content))
 
-    @rule(path=PATHS, principal=USERS, place=PLACES, condition=CONDITIONS, replicated=st.booleans(), order=ORDERS)
+    @rule(path=PATHS, principal=USERS, place=PLACES, condition=CONDITIONS, replicated=st.booleans())
     def put(
         self,
         path: str,
@@ -137,10 +130,9 @@ class MetadataMachine(RuleBasedStateMachine):
         place: Any,
         condition: str,
         replicated: bool,
-        order: ReplicationTask | None,
     ) -> None:
         """Create or replace a file."""
-        content = self.content(6, place, order)
+        content = self.content(6, place)
         if replicated and "content" not in content:
             content["blob"] = self.make.replicated_blob(content["blob"].placement, S3Placement())
         conditions = self.conditions(condition, path)
@@ -171,12 +163,8 @@ class MetadataMachine(RuleBasedStateMachine):
         if data.draw(st.booleans()):
             self.both(command)
 
-    @rule(
-        data=st.data(), principal=USERS, place=PLACES, keep=st.sampled_from(["none", "first", "all"]), order=ORDERS
-    )
-    def relocate(
-        self, data: st.DataObject, principal: Principal, place: Any, keep: str, order: ReplicationTask | None
-    ) -> None:
+    @rule(data=st.data(), principal=USERS, place=PLACES, keep=st.sampled_from(["none", "first", "all"]))
+    def relocate(self, data: st.DataObject, principal: Principal, place: Any, keep: str) -> None:
         """Give a file other copies, sometimes upon a view of it that is past."""
         files = [inode for inode in self.model.inodes.values() if inode.blob is not None]
         if not files:
@@ -191,16 +179,10 @@ class MetadataMachine(RuleBasedStateMachine):
             "first": msgspec.structs.replace(first, replicas=(new,)),
             "all": msgspec.structs.replace(new, replicas=(first, *inode.blob.replicas)[:3]),
         }[keep]
-        command = self.make.relocate(inode, blob, principal, replicate=order)
+        command = self.make.relocate(inode, blob, principal)
         self.both(command)
         if data.draw(st.booleans()):
             self.both(command)
-
-    @rule(data=st.data(), by=st.sampled_from([None, "node-1", "x"]))
-    def postpone(self, data: st.DataObject, by: str | None) -> None:
-        """A copy couldn't be made."""
-        blob_id = data.draw(st.sampled_from([*sorted(self.model.replications), self.make.blob().id]))
-        self.both(PostponeReplication(at=self.make.tick(), blob_id=blob_id, due_at=self.make.now, by=by))
 
     @rule(path=PATHS, principal=USERS, condition=CONDITIONS)
     def make_directory(self, path: str, principal: Principal, condition: str) -> None:
@@ -298,7 +280,7 @@ class MetadataMachine(RuleBasedStateMachine):
 
     @invariant()
     def same_state(self) -> None:
-        """Both have the same inodes, garbage and replications."""
+        """Both have the same inodes and garbage."""
         root = self.call(self.store.get, "/")
         stored = [root, *self.call(self.store.walk, "/", "", None, 10_000)]
         assert stored == self.model.sorted_inodes()
@@ -311,14 +293,6 @@ class MetadataMachine(RuleBasedStateMachine):
         local = self.call(self.store.garbage, 2**62, "localfs", "node-1", 10_000)
         remote = self.call(self.store.garbage, 2**62, "s3", None, 10_000)
         assert {entry.blob.id: entry.not_before_at for entry in (*local, *remote)} == self.model.garbage
-        entries = [entry for by in ("node-1", "x") for entry in self.call(self.store.replications, 2**62, by)]
-        assert {entry.blob_id: entry for entry in entries} == self.model.replications
-        backlog = {found.by: found for found in self.call(self.store.replication_backlog)}
-        assert {by: (found.waiting, found.failing, found.oldest_queued_at) for by, found in backlog.items()} == {
-            by: (len(mine), sum(entry.attempts > 0 for entry in mine), min(entry.queued_at for entry in mine))
-            for by in ("node-1", "x")
-            if (mine := [entry for entry in self.model.replications.values() if entry.order.by == by])
-        }
 
     def teardown(self) -> None:
         """The end of a run: the store finds itself sound."""

@@ -15,8 +15,6 @@ from callfs.metadata.commands import (
     IssueLink,
     Move,
     Moved,
-    PostponeReplication,
-    Purged,
     PutFile,
     Relocate,
     Relocated,
@@ -33,8 +31,6 @@ from callfs.model import (
     LocalPlacement,
     Preconditions,
     Principal,
-    Replication,
-    ReplicationTask,
 )
 from callfs.permissions import may_read_entry
 
@@ -47,7 +43,7 @@ def check(condition: bool, error: type[errors.CallFSError]) -> None:
 
 class MetadataModel:
     """
-    Inodes by path, links by hash, the garbage queue as blob id → not before, and the replication queue by blob id.
+    Inodes by path, links by hash, and the garbage queue as blob id → not before.
 
     Every refusal comes before the first change.
     """
@@ -58,7 +54,6 @@ class MetadataModel:
         self.links: dict[bytes, Link] = {}
         self.garbage: dict[str, int] = {}
         self.condemned: set[str] = set()
-        self.replications: dict[str, Replication] = {}
 
     def apply(self, command: Command[Any]) -> Any:
         """The result of a command, or its refusal."""
@@ -103,7 +98,6 @@ class MetadataModel:
             content_type=command.content_type,
             headers={":writer": writer} if writer != old.owner else None,
         )
-        self.queue(new, command.replicate, command.at)
         return Written(new, created=False)
 
     def new_file(self, command: CreateFile | PutFile) -> Written:
@@ -114,7 +108,6 @@ class MetadataModel:
         inode = self.inodes[inode.path] = msgspec.structs.replace(
             inode, blob=command.blob, content_id=command.content_id, content_type=command.content_type
         )
-        self.queue(inode, command.replicate, command.at)
         return Written(inode, created=True)
 
     def create_directory(self, command: CreateDirectory) -> Written:
@@ -211,28 +204,10 @@ class MetadataModel:
                 self.garbage[copy.id] = (
                     command.at if local and not self.may_rewind else command.garbage_not_before_at
                 )
-        self.replications.pop(inode.blob.id, None)
         relocated = self.inodes[inode.path] = msgspec.structs.replace(
             inode, generation=inode.generation + 1, blob=command.blob
         )
-        self.queue(relocated, command.replicate, command.at)
         return Relocated(relocated)
-
-    def postpone_replication(self, command: PostponeReplication) -> Purged:
-        """An entry comes later, and maybe to another."""
-        entry = self.replications.get(command.blob_id)
-        if entry is None:
-            return Purged(0)
-        order = ReplicationTask(entry.order.target, command.by or entry.order.by)
-        self.replications[entry.blob_id] = msgspec.structs.replace(
-            entry, order=order, due_at=command.due_at, attempts=entry.attempts + 1
-        )
-        return Purged(1)
-
-    def queue(self, inode: Inode, order: ReplicationTask | None, at: int) -> None:
-        """Have a copy made."""
-        if order is not None and inode.blob is not None:
-            self.replications[inode.blob.id] = Replication(inode.blob.id, inode.id, order, at, at)
 
     def issue_link(self, command: IssueLink) -> Link:
         """A new link."""
@@ -341,9 +316,7 @@ class MetadataModel:
         self.changed(self.inodes[path], at, mtime=at)
 
     def bury(self, inode: Inode, command: PutFile | Remove | Move) -> None:
-        """The copies or shards of a file become garbage, and none is made of it any more."""
-        if inode.blob is not None:
-            self.replications.pop(inode.blob.id, None)
+        """The copies or shards of a file become garbage."""
         for copy in () if inode.blob is None else inode.blob.stored_blobs():
             local = isinstance(copy.placement, LocalPlacement) and not (inode.blob and inode.blob.shards)
             waits = self.may_rewind and not isinstance(command, Remove)

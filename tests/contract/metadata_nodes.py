@@ -5,7 +5,7 @@ import msgspec
 from callfs.errors import Conflict
 from callfs.metadata.commands import ForgetInstance, MarkDraining, RegisterInstance
 from callfs.metadata.decisions.instances import draining_in
-from callfs.model import BlobRef, LocalPlacement, ReplicationTask
+from callfs.model import BlobRef, LocalPlacement
 from tests.contract.metadata_copies import OTHER, S3, CopiesTests
 from tests.support.commands import NODE
 
@@ -102,18 +102,6 @@ class NodesOfCopiesContract(CopiesTests):
         assert (await self.apply(self.forget("node-1"))).count == 1
         await self.rejected(self.forget("node-2"), Conflict)
         assert await self.names() == ["node-2"]
-
-    async def test_a_node_that_has_to_make_a_copy(self) -> None:
-        """A replication that it shall make, or that leads to it, keeps it."""
-        await self.known("node-1", "node-2", "node-3")
-        await self.file("/f", S3, replicate=ReplicationTask(OTHER, "node-1"))
-        await self.rejected(self.forget("node-1"), Conflict)
-        await self.rejected(self.forget("node-2"), Conflict)
-        await self.apply(self.forget("node-3"))
-        await self.apply(self.make.remove("/f"))
-        for name in ("node-1", "node-2"):
-            assert (await self.apply(self.forget(name))).count == 0
-        assert await self.names() == []
 
     async def test_marks_of_draining(self) -> None:
         """Each node has its own, which signs of life leave alone; it is taken back, or goes with the node."""

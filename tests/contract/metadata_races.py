@@ -7,7 +7,6 @@ from callfs.metadata.commands import Command, Moved, Relocated, Removed, Written
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Preconditions, S3Placement
 from tests.contract.metadata_base import StoreTests
-from tests.support.commands import TO_S3
 from tests.tiers import sized
 
 TREE_SIZE = sized(1500, 5000)
@@ -47,7 +46,7 @@ class RaceContract(StoreTests):
 
     async def test_one_of_fifty_relocates(self) -> None:
         """Of 50 relocations that expect the same copies one wins; the others' copies get no name."""
-        inode = (await self.apply(self.make.create("/f", replicate=TO_S3))).inode
+        inode = (await self.apply(self.make.create("/f"))).inode
         assert inode.blob is not None
         copies = [self.make.copy_of(inode.blob, S3Placement()) for _ in range(50)]
         results = await self.outcomes(*(self.make.relocate(inode, copy) for copy in copies))
@@ -57,17 +56,16 @@ class RaceContract(StoreTests):
         assert winner.inode.generation == 2
         assert await self.store.named_blobs([copy.id for copy in copies]) == {winner.inode.blob.id}
         assert await self.garbage_ids() == {inode.blob.id}
-        assert await self.store.replication_backlog() == []
         assert await self.store.verify() == []
 
     async def test_a_relocation_races_with_new_content(self) -> None:
         """Whichever comes first, the file has one content, every other copy is garbage, and none is lost."""
         for round_number in range(20):
-            created = (await self.apply(self.make.create("/f", replicate=TO_S3))).inode
+            created = (await self.apply(self.make.create("/f"))).inode
             assert created.blob is not None
             copy = self.make.copy_of(created.blob, created.blob.placement)
-            relocate = self.make.relocate(created, copy, replicate=TO_S3)
-            put = self.make.put("/f", replicate=TO_S3)
+            relocate = self.make.relocate(created, copy)
+            put = self.make.put("/f")
             pair = (relocate, put) if round_number % 2 else (put, relocate)
             results = await self.outcomes(*pair)
             relocated, written = results if round_number % 2 else reversed(results)
@@ -76,8 +74,6 @@ class RaceContract(StoreTests):
             assert (await self.existing("/f")).blob == put.blob
             named = {copy.id} if isinstance(relocated, Relocated) else set()
             assert await self.garbage_ids() & {created.blob.id, copy.id} == {created.blob.id} | named
-            (entry,) = await self.store.replications(2**62, "node-1")
-            assert entry.blob_id == put.blob.id
             assert await self.store.verify() == []
             await self.apply(self.make.remove("/f"))
 
@@ -100,11 +96,9 @@ class RaceContract(StoreTests):
 
     async def test_relocations_race_with_the_removal_of_the_tree(self) -> None:
         """Nothing of the tree is left: each copy is garbage, or was never named."""
-        inodes = [(await self.apply(self.make.create(f"/a/{n}", replicate=TO_S3))).inode for n in range(20)]
+        inodes = [(await self.apply(self.make.create(f"/a/{n}"))).inode for n in range(20)]
         copies = [self.make.copy_of(inode.blob, S3Placement()) for inode in inodes if inode.blob is not None]
-        relocations = [
-            self.make.relocate(inode, copy, replicate=TO_S3) for inode, copy in zip(inodes, copies, strict=True)
-        ]
+        relocations = [self.make.relocate(inode, copy) for inode, copy in zip(inodes, copies, strict=True)]
         remove = self.make.remove("/a", recursive=True)
         results = await self.outcomes(*relocations[:10], remove, *relocations[10:])
         assert isinstance(results.pop(10), Removed)
@@ -114,7 +108,7 @@ class RaceContract(StoreTests):
             named = await self.store.named_blobs([copy.id])
             assert bool(named) == isinstance(result, Relocated)
         counts = await self.store.statistics()
-        assert (counts.files, counts.bytes, counts.replications) == (0, 0, 0)
+        assert (counts.files, counts.bytes) == (0, 0)
         assert len(await self.garbage_ids()) == 20
         assert await self.store.verify() == []
 

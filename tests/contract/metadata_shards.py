@@ -5,16 +5,13 @@ from typing import Any
 import msgspec
 
 from callfs.errors import Conflict, ContentMoved
-from callfs.metadata.commands import Condemn, ForgetInstance, PostponeReplication, QueueRepair
+from callfs.metadata.commands import Condemn, ForgetInstance
 from callfs.metadata.export.copy_store import Import
 from callfs.metadata.export_format import GarbageRecord, InodeRecord, Record, Tally
 from callfs.model import (
     BlobRef,
-    DamagedShards,
     Inode,
     LocalPlacement,
-    Replication,
-    ReplicationTask,
     S3Placement,
     Shard,
 )
@@ -243,105 +240,3 @@ class ShardContract(CopiesTests):
         assert found is not None
         assert (found.blob, await other.get_content(blob.id)) == (blob, file.content)
         assert {entry.blob.id for entry in await other.garbage(EVER, "localfs", "node-2")} <= shard_ids(gone)
-
-
-class ShardRepairContract(ShardContract):
-    """The same of stores that can queue the making of lost shards."""
-
-    def repair(self, inode: Inode, *damaged: str, by: str = "node-1") -> QueueRepair:
-        """The order to make shards of a file anew."""
-        assert inode.blob is not None
-        return QueueRepair(at=self.make.tick(), inode_id=inode.id, blob_id=inode.blob.id, damaged=damaged, by=by)
-
-    async def test_a_repair_is_queued(self) -> None:
-        """With the ids of damaged shards. Further reports add theirs, and leave it with the node that has it."""
-        inode, blob = await self.coded_file()
-        first, second, third = (shard.id for shard in blob.shards)
-        command = self.repair(inode, first)
-        assert (await self.apply(command)).count == 1
-        order = ReplicationTask(DamagedShards((first,)), "node-1")
-        entry = Replication(blob.id, inode.id, order, command.at, command.at)
-        assert await self.queue() == [entry]
-        assert (await self.apply(self.repair(inode, second, third, first, by="node-2"))).count == 1
-        order = ReplicationTask(DamagedShards((first, second, third)), "node-1")
-        assert await self.queue() == [msgspec.structs.replace(entry, order=order)]
-        assert await self.queue("node-2") == []
-        assert (await self.apply(self.repair(inode, third))).count == 0
-        counts = await self.store.statistics()
-        assert (counts.replications, counts.repairs) == (1, 1)
-        assert await self.store.verify() == []
-
-    async def test_a_report_during_a_repair(self) -> None:
-        """It stays when others have been made; what was made goes out of the order, and the last one ends it."""
-        inode, blob = await self.coded_file()
-        first, second, _ = (shard.id for shard in blob.shards)
-        await self.apply(self.repair(inode, first))
-        await self.apply(self.repair(inode, second))
-        inode = (await self.apply(self.make.relocate(inode, with_shards(blob, self.make.shard(0))))).inode
-        (entry,) = await self.queue()
-        assert entry.order == ReplicationTask(DamagedShards((second,)), "node-1")
-        assert inode.blob is not None
-        await self.apply(self.make.relocate(inode, with_shards(inode.blob, self.make.shard(1))))
-        assert await self.queue() == []
-        assert await self.store.verify() == []
-
-    async def test_reports_at_the_same_time(self) -> None:
-        """None is forgotten."""
-        inode, blob = await self.coded_file("/f", *[NODE, OTHER] * 8)
-        await self.apply_all(*(self.repair(inode, shard.id) for shard in blob.shards))
-        (entry,) = await self.queue()
-        assert isinstance(entry.order.target, DamagedShards)
-        assert sorted(entry.order.target.ids) == sorted(shard_ids(blob))
-
-    async def test_nothing_to_repair(self) -> None:
-        """A whole file, a shard that it hasn't, other content, a file that isn't in shards, and none."""
-        inode, blob = await self.coded_file()
-        plain, _ = await self.file("/plain")
-        other = msgspec.structs.replace(inode, blob=self.make.blob())
-        gone = msgspec.structs.replace(inode, id="0" * 31 + "1")
-        for command in (
-            self.repair(inode),
-            self.repair(inode, self.make.blob().id),
-            self.repair(other, blob.shards[0].id),
-            self.repair(plain, plain.blob.id if plain.blob else ""),
-            self.repair(gone, blob.shards[0].id),
-        ):
-            assert (await self.apply(command)).count == 0
-        assert await self.queue() == []
-
-    async def test_missing_shards_are_repaired(self) -> None:
-        """Without a report, too; the order goes with the shard that was missing, and with the content."""
-        fields = self.make.coded(NODE, OTHER, NODE)
-        whole = fields["blob"]
-        fields["blob"] = msgspec.structs.replace(whole, shards=whole.shards[1:])
-        order = ReplicationTask(DamagedShards(), "node-2")
-        inode = (await self.apply(self.make.create("/f", replicate=order, **fields))).inode
-        assert [entry.order for entry in await self.queue("node-2")] == [order]
-        assert (await self.apply(self.repair(inode))).count == 0
-        inode = (await self.apply(self.make.relocate(inode, whole))).inode
-        assert await self.queue("node-2") == []
-        await self.apply(self.repair(inode, whole.shards[0].id))
-        await self.apply(self.make.remove("/f"))
-        assert await self.queue() == []
-        assert await self.store.verify() == []
-
-    async def test_a_repair_is_put_off_and_handed_over(self) -> None:
-        """As the making of a second copy is."""
-        inode, blob = await self.coded_file()
-        await self.apply(self.repair(inode, blob.shards[0].id))
-        at = self.make.tick()
-        await self.apply(PostponeReplication(at=at, blob_id=blob.id, due_at=at, by="node-2"))
-        (entry,) = await self.queue("node-2")
-        assert (entry.attempts, entry.order) == (1, ReplicationTask(DamagedShards((blob.shards[0].id,)), "node-2"))
-
-    async def test_repairs_are_exported_and_imported(self) -> None:
-        """With the ids of the damaged shards."""
-        inode, blob = await self.coded_file()
-        await self.apply(self.repair(inode, blob.shards[0].id, blob.shards[2].id))
-        records: list[Record] = []
-        await self.store.export(records.extend)
-        other = await self.open_store()
-        steps = Import(other, now=self.make.tick, token_bytes=self.make.token_bytes)
-        await steps.begin(again=False)
-        await steps.add(records)
-        assert list(await other.replications(EVER, "node-1")) == await self.queue()

@@ -8,7 +8,6 @@ from callfs.metadata.commands import (
     ForgetInstance,
     MarkDamaged,
     MarkDraining,
-    QueueRepair,
     RegisterInstance,
     RepairInline,
     SetDirectory,
@@ -17,10 +16,10 @@ from callfs.metadata.commands import (
 from callfs.metadata.decisions.instances import draining_in
 from callfs.metadata.storage.layout import INDEX_PREFIX, Layout, index_record, parse_groups
 from callfs.metadata.storage.policy import NO_POLICY, StoragePolicy, own_policy, policy_of
-from callfs.metadata.storage.stored import Goal, damaged_ids, recorded, stored_of, written_at
+from callfs.metadata.storage.stored import Goal, damaged_ids, written_at
 from callfs.metadata.storage.topology import NODE_REPORTS, NodeReport, topology_of
 from callfs.metadata.storage.walks import WALKS
-from callfs.model import ROOT_INODE_ID, LocalPlacement, Principal, ReplicationTask, S3Placement
+from callfs.model import ROOT_INODE_ID, LocalPlacement, Principal, S3Placement
 from tests.contract.metadata_records import RecordTests
 from tests.support.commands import ADMIN
 
@@ -169,20 +168,6 @@ class StorageContract(RecordTests):
             {"unset": ("x",)},
         ):
             await self.refused(self.policy("/a", **fields), BadRequest)
-
-    async def test_queued_tasks_become_goals_and_marks(self):
-        task = ReplicationTask(S3Placement(), "a")
-        plain = (await self.apply(self.make.put("/plain", replicate=task))).inode
-        coded = (await self.apply(self.make.put("/coded", **self.make.coded(A, B, C)))).inode
-        damaged = coded.blob.shards[0].id
-        await self.apply(QueueRepair(at=1, inode_id=coded.id, blob_id=coded.blob.id, damaged=(damaged,), by="a"))
-        await self.apply_all(*(UpdateGoal(at=2, inode_id=each.id, path=each.path) for each in (plain, coded)))
-        assert stored_of(await self.existing("/plain")).goal.replica == "s3"
-        converted = await self.existing("/coded")
-        assert (recorded(converted).goal.is_pinned, damaged_ids(converted)) == (True, {damaged})
-        assert replace(converted, headers=None, generation=1) == coded
-        assert await self.store.get_content(coded.blob.id) is not None
-        assert list(await self.store.replication_backlog()) == []
 
     async def test_abandoned_blobs_become_garbage(self):
         blob = self.make.blob()

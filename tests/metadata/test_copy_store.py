@@ -17,7 +17,7 @@ from callfs.model import Link
 from tests.contract.metadata_base import failure
 from tests.metadata.sqlite.binding import TMPFS, SqliteBinding
 from tests.support import unguarded
-from tests.support.commands import TO_S3, Commands
+from tests.support.commands import Commands
 
 
 def unseen(_count: int) -> None:
@@ -86,7 +86,7 @@ class MovingTests(SqliteBinding, TestCase):
 
     async def test_removed_trees(self) -> None:
         """Of a tree that waits to be taken apart only the blobs are exported, as garbage."""
-        written = await self.source.apply(self.make.create("/b/c/f", replicate=TO_S3))
+        written = await self.source.apply(self.make.create("/b/c/f"))
         await self.source.apply(self.make.issue_link(written.inode))
         await self.source.apply(self.make.remove("/b", recursive=True))
         self.reading, self.records = await self.lines_of(self.source)
@@ -128,15 +128,3 @@ class MovingTests(SqliteBinding, TestCase):
         self.records = [*self.records, extra]
         with pytest.raises(ImportMismatch, match="belongs to no file"):
             await self.moving.check(tally_of(self.records), unseen)
-
-    async def test_small_files_for_a_store_that_cannot_have_them(self) -> None:
-        """The operator is told what to do before anything is begun: a daemon still opens the store."""
-        await self.source.apply(self.make.create("/small", **self.make.small(b"bytes")))
-        reading, _ = await self.lines_of(self.source)
-        target = await self.open_store()
-        target.version = 1
-        moving = Import(target, now=self.make.tick, token_bytes=self.make.token_bytes)
-        with pytest.raises(ImportMismatch, match="upgrade all nodes"):
-            await moving.begin(again=False, required_feature=reading.required_feature)
-        await target.close()
-        await target.open()

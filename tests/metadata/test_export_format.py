@@ -26,7 +26,6 @@ from callfs.metadata.export_format import (
     InstanceRecord,
     LinkRecord,
     Record,
-    ReplicationRecord,
     TableRecord,
     Tally,
     batch_records,
@@ -44,13 +43,12 @@ from callfs.model import (
     Link,
     LocalPlacement,
     Placement,
-    Replication,
-    ReplicationTask,
     S3Placement,
     Shard,
 )
 from callfs.paths import valid_name
 from callfs.web.webdav.properties import MAX_DEAD_PROPERTY_BYTES
+from tests.support.stored import FORMAT_2
 
 STORE_ID = "5" * 32
 HEADER = Header(store_id=STORE_ID, at=1_700_000_000_000_001)
@@ -82,9 +80,6 @@ FILE = Inode(
     blob=BLOB,
 )
 LINK = Link(token_hash=b"h" * 32, inode_id=FILE.id, created_by="alice", created_at=1, expires_at=2)
-QUEUED = Replication(
-    BLOB.id, FILE.id, ReplicationTask(S3Placement(), "node-1"), queued_at=10, due_at=11, attempts=2
-)
 VERSION_1 = """\
 {"record":"header","format":"callfs-metadata","version":1,"store_id":"55555555555555555555555555555555","at":1}
 {"record":"inode","inode":{"id":"00000000000000000000000000000000","path":"/",\
@@ -107,7 +102,6 @@ RECORDS: list[Record] = [
     GarbageRecord(blob=msgspec.structs.replace(BLOB, id="1" * 26, placement=S3Placement()), not_before_at=7),
     CondemnedRecord(blob_id="2" * 26, condemned_at=8),
     InstanceRecord(instance=Instance("node-1", None, "http://x", 9)),
-    ReplicationRecord(replication=QUEUED),
 ]
 
 
@@ -151,7 +145,7 @@ class TestRoundTrip:
         assert found == RECORDS
         assert reading.header == HEADER
         counts = reading.counts
-        assert msgspec.structs.astuple(counts) == (4, 1, 1, 1, 1, 1, 0)
+        assert msgspec.structs.astuple(counts) == (4, 1, 1, 1, 1, 0)
         assert counts.all == len(RECORDS)
 
     @given(st.sets(NAMES))
@@ -179,7 +173,6 @@ class TestRoundTrip:
             "garbage",
             "condemned",
             "instance",
-            "replication",
             "end",
         ]
 
@@ -189,7 +182,7 @@ class TestRoundTrip:
         one.add(RECORDS)
         other.add(RECORDS[::-1])
         less.add(RECORDS[1:])
-        changed.add([*RECORDS[:-2], InstanceRecord(instance=Instance("node-1", None, "http://x", 10)), RECORDS[-1]])
+        changed.add([*RECORDS[:-1], InstanceRecord(instance=Instance("node-1", None, "http://x", 10))])
         assert one == other
         assert one != less
         assert one != changed
@@ -202,11 +195,28 @@ class TestOlder:
         whole = body + end.replace("SUM", hashlib.sha256(body.encode()).hexdigest())
         reading, found = read(whole.encode().splitlines(keepends=True))
         assert found == [ROOT, InstanceRecord(instance=Instance("node-1", None, "http://x", 9))]
-        assert (reading.header.version, reading.counts.replications) == (1, 0)
+        assert (reading.header.version, reading.commands) == (1, [])
 
-    def test_this_version_is_the_fifth(self) -> None:
+    def test_the_version_is_the_format(self) -> None:
         """A program that knows only earlier ones says so, rather than that the file is damaged."""
-        assert b'"version":5' in lines(RECORDS)[0]
+        assert b'"version":8' in lines(RECORDS)[0]
+
+    def test_the_replication_queue(self) -> None:
+        """Its entries become commands. A damaged one is refused, and so is any in a current export."""
+        whole = (FORMAT_2 / "export.jsonl").read_bytes().splitlines(keepends=True)
+        queued = [line for line in whole if line.startswith(b'{"record":"replication"')]
+        reading, _ = read(whole)
+        assert {each.inode_id for each in reading.commands} == {
+            json.loads(line)["replication"]["inode_id"] for line in queued
+        }
+        for old, new in ((b'"inode_id":"', b'"inode_id":"x'), (b'"kind":"', b'"kind":"x')):
+            damaged = [line.replace(old, new) if line == queued[0] else line for line in whole]
+            assert "the record is damaged" in refusal(damaged)
+        assert "line 3: the record is damaged" in refusal([*lines(RECORDS)[:2], queued[0]])
+
+    def test_damaged_locks(self) -> None:
+        root = inode(ROOT_INODE, headers={"locks": "["})
+        assert "line 2: the record is damaged" in refusal(lines([root], msgspec.structs.replace(HEADER, version=4)))
 
     def test_a_file_without_bytes_is_as_it_was(self) -> None:
         """Only what has its bytes in the store says anything of them."""
@@ -233,18 +243,20 @@ class TestForms:
         assert found == RECORDS
 
     @pytest.mark.parametrize(
-        ("saved", "cause"),
+        "saved",
         [
-            (lambda whole: whole.decode().encode("utf-16"), "UTF-16"),
-            (lambda whole: whole.replace(b"\n", b"\r"), "CR line endings"),
-            (gzip.compress, "gunzip"),
-            (lzma.compress, "unxz"),
+            lambda whole: whole.decode().encode("utf-16"),
+            lambda whole: whole.replace(b"\n", b"\r"),
+            gzip.compress,
+            lzma.compress,
         ],
         ids=["UTF-16", "CR", "gzip", "xz"],
     )
-    def test_named(self, saved: Callable[[bytes], bytes], cause: str) -> None:
-        """What isn't read is called by its name, with the way back."""
-        assert cause in refusal(io.BytesIO(saved(b"".join(lines(RECORDS)))).readlines())
+    def test_named(self, saved: Callable[[bytes], bytes]) -> None:
+        """What isn't read is refused with the way back."""
+        assert "unpack it, or save it as UTF-8 with LF line endings" in refusal(
+            io.BytesIO(saved(b"".join(lines(RECORDS)))).readlines()
+        )
 
 
 class TestDamage:
@@ -306,12 +318,12 @@ class TestForeign:
     def test_another_program(self) -> None:
         """What isn't an export is called that."""
         for line in (b"SQLite format 3\0\n", b"{}\n", b"[]\n", b"12\n"):
-            assert refusal([line]) == "it isn't an export of CallFS metadata"
+            assert refusal([line]).startswith("it isn't an export of CallFS metadata")
 
     def test_another_version(self) -> None:
         """A newer version's export is refused, whatever is in it."""
-        line = b'{"record":"header","format":"callfs-metadata","version":7,"new":1}\n'
-        assert "version 7" in refusal([line])
+        line = b'{"record":"header","format":"callfs-metadata","version":9,"new":1}\n'
+        assert "format 9, written by a newer CallFS" in refusal([line])
 
     def test_table_records(self):
         """Their keys are valid, exportable and in ascending order."""
@@ -341,11 +353,6 @@ def inode(base: Inode, **changes: Any) -> Record:
 def blob(**changes: Any) -> BlobRef:
     """A blob that isn't right."""
     return msgspec.structs.replace(BLOB, **changes)
-
-
-def queued(**changes: Any) -> Record:
-    """An entry of the replication queue that isn't right."""
-    return ReplicationRecord(replication=msgspec.structs.replace(QUEUED, **changes))
 
 
 def small(**changes: Any) -> Record:
@@ -395,19 +402,10 @@ WRONG: dict[str, tuple[list[Record], str]] = {
     ),
     "a small file's replica": ([ROOT, INSIDE, small(replicas=(twin(S3Placement()),))], "too large or has replicas"),
     "bytes as garbage": ([ROOT, GarbageRecord(blob=SMALL, not_before_at=1)], "garbage"),
-    "a replication into the store": ([ROOT, queued(order=ReplicationTask(INLINE, "a"))], "inline"),
     "a link": ([ROOT, LinkRecord(link=msgspec.structs.replace(LINK, token_hash=b"1"))], "invalid link"),
     "a link's time": ([ROOT, LinkRecord(link=msgspec.structs.replace(LINK, used_at=1 << 63))], "64 bits"),
     "garbage": ([ROOT, GarbageRecord(blob=blob(replicas=(BLOB,)), not_before_at=1)], "garbage"),
     "a condemned blob": ([ROOT, CondemnedRecord(blob_id="x", condemned_at=1)], "condemned"),
-    "a replication": ([ROOT, queued(blob_id="x")], "replication queue"),
-    "a replication of nothing": ([ROOT, queued(inode_id="x")], "replication queue"),
-    "a replication by nobody": ([ROOT, queued(order=ReplicationTask(S3Placement(), ""))], "invalid node ID"),
-    "a replication to nowhere": ([ROOT, queued(order=ReplicationTask(LocalPlacement(""), "a"))], "invalid node ID"),
-    "a replication's node": ([ROOT, queued(order=ReplicationTask(LocalPlacement("b\0"), "a"))], "invalid node ID"),
-    "a replication's time": ([ROOT, queued(due_at=1 << 63)], "number"),
-    "a replication's attempts": ([ROOT, queued(attempts=-1)], "replication queue"),
-    "too many attempts": ([ROOT, queued(attempts=1 << 31)], "number"),
     "a node": ([ROOT, InstanceRecord(instance=Instance("", None, "http://x", 1))], "node"),
 }
 

@@ -8,13 +8,11 @@ from callfs.metadata.interfaces import IMetadataStore
 from tests.contract.metadata import MetadataContract
 from tests.contract.metadata_contents import ContentContract
 from tests.contract.metadata_links import LinkTermsContract
-from tests.contract.metadata_shards import ShardContract, ShardRepairContract
+from tests.contract.metadata_shards import ShardContract
 from tests.support.providers import held_to, providers
 
 
-@pytest.mark.parametrize(
-    "contract", [MetadataContract, ContentContract, ShardContract, ShardRepairContract, LinkTermsContract]
-)
+@pytest.mark.parametrize("contract", [MetadataContract, ContentContract, ShardContract, LinkTermsContract])
 def test_every_provider_is_bound(contract):
     """Each metadata store has a test class that binds each part of the contract to it."""
     found = providers(callfs.metadata, IMetadataStore)

@@ -4,6 +4,8 @@ Stores that older versions made are opened whole: tree, owners, links, queues, a
 Each folder below ``tests/data`` has the stores of one format; its ``make.py`` says how they were made.
 """
 
+import json
+import os
 import signal
 import sqlite3
 import sys
@@ -11,6 +13,7 @@ from collections.abc import Iterable
 from contextlib import closing
 from itertools import count
 from pathlib import Path
+from typing import Any
 
 import msgspec
 from twisted.internet import reactor
@@ -18,19 +21,23 @@ from twisted.internet.defer import Deferred, gatherResults
 from twisted.trial.unittest import TestCase
 
 from callfs.errors import ResourceLocked
-from callfs.metadata.commands import Activate, Remove, TakeApart
+from callfs.metadata.commands import Remove, TakeApart
 from callfs.metadata.decisions.tree.lock_records import LOCKS_BY_PATH
 from callfs.metadata.decisions.tree.unfinished_copies import COPY_LEASES
+from callfs.metadata.export.copy_store import Import
 from callfs.metadata.export.reader import ExportReader
-from callfs.metadata.export_format import InodeRecord, Record, TableRecord
-from callfs.metadata.features import LATEST_RULES, Feature
+from callfs.metadata.export_format import InodeRecord, Record, TableRecord, Tally
 from callfs.metadata.feed import CHANGES
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.raft.state_files import read_meta
+from callfs.metadata.records import key_range
 from callfs.metadata.sqlite import queries
+from callfs.metadata.sqlite.database_file import DatabaseFile
+from callfs.metadata.storage.layout import index_record
+from callfs.metadata.storage.stored import damaged_ids, recorded
 from callfs.model import Principal
+from callfs.offline.catalog import read_records
 from tests import tiers
-from tests.cluster.nodes import until
 from tests.contract.metadata_base import failure
 from tests.metadata.postgres.binding import PostgresBinding
 from tests.metadata.raft.cluster import MetadataCluster
@@ -50,11 +57,73 @@ def unpacked(name: str, folder: Path) -> None:
     unpack(FORMAT_1 / name, folder)
 
 
-def expected() -> list[bytes]:
-    """The records of the export, in no order, as today's code writes them."""
-    records = msgspec.json.Decoder(Record)
-    lines = (FORMAT_1 / "export.jsonl").read_bytes().splitlines()[1:-1]
-    return sorted(msgspec.json.encode(records.decode(line)) for line in lines)
+def read_export(source: Path) -> tuple[ExportReader, list[Record]]:
+    """Return the reader of a sample's export, and its records as today's code reads them."""
+    reader = ExportReader()
+    with open(source / "export.jsonl", "rb") as export:
+        return reader, list(read_records(export, reader))
+
+
+def queued_files(source: Path) -> dict[str, dict[str, Any]]:
+    """Return the target of each task in a sample's replication queue, by inode ID."""
+    lines = map(json.loads, (source / "export.jsonl").read_bytes().splitlines())
+    entries = [each["replication"] for each in lines if each["record"] == "replication"]
+    return {each["inode_id"]: each["order"]["target"] for each in entries}
+
+
+async def assert_equals_export(store: IMetadataStore, source: Path, converted: Iterable[str] = ()) -> None:
+    """
+    Check that a store has the lines of a sample's export, and a goal or a mark for each queued task.
+
+    :param converted: the paths of further inodes whose headers and generation have changed.
+    """
+    queued, found = queued_files(source), []
+    await store.export(found.extend)
+    lines = (source / "export.jsonl").read_bytes().splitlines()[1:-1]
+    before = [msgspec.json.decode(line, type=Record) for line in lines if b'"record":"replication"' not in line]
+    changed = {*queued, *[(await store.get(path)).id for path in converted]}
+    assert comparable(found, changed) == comparable(before, changed)
+    for inode_id, target in queued.items():
+        file = await store.get_by_id(inode_id)
+        assert await store.records(*key_range(index_record(file)[0]))
+        if target["kind"] == "shards":
+            assert damaged_ids(file) == set(target["ids"])
+        else:
+            assert recorded(file).goal.replica == target["kind"]
+
+
+def comparable(records: Iterable[Record], changed: set[str]) -> list[bytes]:
+    """Encode records in no order, without what the conversion changes."""
+    lines = []
+    for record in records:
+        if isinstance(record, InodeRecord) and record.inode.id in changed:
+            inode = msgspec.structs.replace(record.inode, headers=None, generation=0)
+            lines.append(msgspec.json.encode([inode, record.content]))
+        elif not (isinstance(record, TableRecord) and record.key.startswith(("lock", "copy/"))):
+            lines.append(msgspec.json.encode(record))
+    return sorted(lines)
+
+
+async def imported(store: IMetadataStore, source: Path) -> IMetadataStore:
+    """Import a sample's export into an empty store."""
+    (reader, records), tally, make = read_export(source), Tally(), Commands()
+    steps = Import(store, now=make.tick, token_bytes=make.token_bytes)
+    tally.add(records)
+    await steps.begin(again=False)
+    await steps.add(records)
+    await steps.check(tally, lambda _: None)
+    await steps.finish(reader.header.store_id, reader.commands)
+    return store
+
+
+class ImportedSamples:
+    """The exports of the formats that need a conversion, imported into the store of a binding."""
+
+    async def test_the_export_of_format_1(self) -> None:
+        await assert_equals_export(await imported(await self.open_store(), FORMAT_1), FORMAT_1)
+
+    async def test_the_export_of_format_2(self) -> None:
+        await assert_format_2_is_whole(await imported(await self.open_store(), FORMAT_2), removed_inodes=0)
 
 
 async def held(store: IMetadataStore) -> list[bytes]:
@@ -64,14 +133,14 @@ async def held(store: IMetadataStore) -> list[bytes]:
     return sorted(lines)
 
 
-class StoredMetadataTests(SqliteBinding, TestCase):
+class StoredMetadataTests(SqliteBinding, ImportedSamples, TestCase):
     """Databases and raft folders on the local disk."""
 
     base_folder = TMPFS
 
     async def assert_whole(self, store: IMetadataStore) -> None:
         """It has what the export has, holds together, and takes changes."""
-        assert await held(store) == expected()
+        await assert_equals_export(store, FORMAT_1)
         assert await store.verify() == []
         now = 1_800_000_000_000_000
         removal = Remove(at=now, principal=Principal("alice"), path="/empty", garbage_not_before_at=now)
@@ -95,70 +164,23 @@ class StoredMetadataTests(SqliteBinding, TestCase):
         await cluster.known_to_all()
         stores = [await place.store() for place in cluster.places.values()]
         for store in stores:
-            assert await held(store) == expected()
+            await assert_equals_export(store, FORMAT_1)
         # Garbage is dropped by the numbers of its rows.
         first, *others = [await store.garbage(2**62, "localfs", "node-1") for store in stores]
         assert others == [first] * 2
         assert first
         await self.assert_whole(await (await cluster.leader()).store())
 
-    async def test_raft_goes_on_by_the_newer_rules(self) -> None:
-        """They begin on all nodes once all have said that they know them."""
-        folder = self.folder()
-        unpacked("raft.tar.xz", folder)
-        cluster = MetadataCluster(folder, 3, Network(reactor))
-        self.addCleanup(cluster.stop)
-        first, *others = cluster.places.values()
-        for place in others:
-            await place.start()
-        store = await others[0].store()
-        make = Commands(7)
-        await store.apply(make.create("/tree/a/f", "alice"))
-        assert store.rules == 1
-        assert (await store.apply(make.remove("/tree", recursive=True))).count == 3
-        await first.start()
-        await until(lambda: store.rules == LATEST_RULES, "the newer rules")
-        await store.apply(make.create("/tree/a/f", "alice"))
-        assert (await store.apply(make.remove("/tree", recursive=True))).count == 2
-        take_apart = TakeApart(at=make.tick(), garbage_not_before_at=make.now)
-        assert (await (await first.store()).apply(take_apart)).count == 3
-        assert await store.verify() == []
-
-    async def test_a_copy_of_an_older_leader(self) -> None:
-        """A node that is sent the state of a node of version 1 upgrades it on its way in."""
-        folder = self.folder()
-        unpacked("raft.tar.xz", folder)
-        (path,) = (folder / "n2" / "state").glob("state-*.sqlite3")
-        received = folder / "received"
-        with closing(sqlite3.connect(path)) as old, closing(sqlite3.connect(received)) as copy:
-            old.backup(copy)
-            meta = read_meta(copy)
-        cluster = MetadataCluster(folder / "new", 1, Network(reactor))
-        self.addCleanup(cluster.stop)
-        state = cluster.place("n4").make_state()
-        await state.open()
-        self.addCleanup(state.close)
-        await state.install(received, meta)
-        inode = await state.readers.threaded(queries.get, "/docs/Case")
-        assert inode.owner == "alice"
-        await state.close()
-        assert await state.open() == meta
-
     def test_export(self) -> None:
         """Every line of an exported file is read."""
-        reader = ExportReader()
-        for line in (FORMAT_1 / "export.jsonl").read_bytes().splitlines(keepends=True):
-            reader.line(line)
-        reader.end()
+        reader, _ = read_export(FORMAT_1)
         assert reader.counts.inodes == len(FILES[FORMAT_1]) + DIRECTORIES
 
 
-async def assert_format_2_is_whole(store: IMetadataStore) -> None:
-    """Check that a store differs from the export only by the conversion of its locks and copy markers."""
-    exported: list[Record] = []
-    await store.export(exported.extend)
-    before = map(msgspec.json.Decoder(Record).decode, (FORMAT_2 / "export.jsonl").read_bytes().splitlines()[1:-1])
-    assert comparable(exported) == comparable(before)
+async def assert_format_2_is_whole(store: IMetadataStore, removed_inodes: int = 5) -> None:
+    """Check that a store differs from the export only by the conversion of its locks, copy markers and queue."""
+    assert queued_files(FORMAT_2)
+    await assert_equals_export(store, FORMAT_2, ("/", *LOCK_TOKENS))
     assert (await store.get("/")).headers.keys() == {"draining"}
     assert {each.value.path: each.value.token for each in await LOCKS_BY_PATH.read_page(store)} == LOCK_TOKENS
     assert [each.name for each in await COPY_LEASES.read_page(store)] == [(await store.get("/.unfinished-copy")).id]
@@ -166,22 +188,10 @@ async def assert_format_2_is_whole(store: IMetadataStore) -> None:
     for path in ("/locked/file.txt", "/locked/tree/new"):
         await failure(store.apply(make.put(path, **make.small(b"x"))), ResourceLocked)
     assert await store.verify() == []
-    assert (await store.apply(TakeApart(at=make.tick(), garbage_not_before_at=make.now))).count == 5
+    assert (await store.apply(TakeApart(at=make.tick(), garbage_not_before_at=make.now))).count == removed_inodes
     await store.apply(make.create("/new"))
     assert (await CHANGES.read_last(store)).value.after.path == "/new"
     assert await store.verify() == []
-
-
-def comparable(records: Iterable[Record]) -> list[bytes]:
-    """Encode records in no order, without what the conversion changes."""
-    lines = []
-    for record in records:
-        if isinstance(record, InodeRecord) and record.inode.path in ("/", *LOCK_TOKENS):
-            inode = msgspec.structs.replace(record.inode, headers=None, generation=0)
-            lines.append(msgspec.json.encode([inode, record.content]))
-        elif not isinstance(record, TableRecord):
-            lines.append(msgspec.json.encode(record))
-    return sorted(lines)
 
 
 KILLED = """
@@ -190,6 +200,7 @@ from twisted.internet import reactor, task
 from callfs.metadata.postgres.store import PostgresStore
 from callfs.metadata.redis.store import RedisStore
 from callfs.metadata.sqlite.store import SqliteStore
+from callfs.migrations.postgres import upgrade
 from callfs.redis.access import RedisAccess
 from callfs.redis.pool import RedisPool
 
@@ -208,10 +219,17 @@ def counted(run, scripts=[]):
         return reply
     return run_script
 
+def counted_statements(execute, calls=[]):
+    def execute_statements(*arguments):
+        calls.append(execute(*arguments))
+        failpoint(str(len(calls)))
+    return execute_statements
+
 if kind == "sqlite":
     store = SqliteStore(location, pool=reactor.getThreadPool(), failpoint=failpoint, **options)
 elif kind == "postgres":
-    store = PostgresStore(location, pool_size=1, failpoint=failpoint, **options)
+    upgrade.execute_statements = counted_statements(upgrade.execute_statements)
+    store = PostgresStore(location, pool_size=1, **options)
 else:
     RedisPool.run = counted(RedisPool.run)
     store = RedisStore(RedisAccess(location), pool_size=1, **options)
@@ -220,7 +238,7 @@ task.react(lambda _: store.open())
 
 
 def is_killed_in_upgrade(kind: str, location: object, step: object) -> bool:
-    """Open a store in a process that gets SIGKILL at a failpoint, or after a number of Redis scripts."""
+    """Open a store in a process that gets SIGKILL at a failpoint, or after a number of changes or scripts."""
     child = run([sys.executable, "-c", KILLED, kind, str(location), str(step)])
     assert child.returncode in (0, -signal.SIGKILL), child.stderr
     return child.returncode != 0
@@ -234,8 +252,24 @@ class StoredFormat2Tests(SqliteBinding, TestCase):
     async def test_sqlite_after_a_killed_upgrade(self) -> None:
         folder = self.folder()
         unpack(FORMAT_2 / "sqlite.tar.xz", folder)
-        assert is_killed_in_upgrade("sqlite", folder / "callfs.sqlite3", "metadata.activating")
+        assert is_killed_in_upgrade("sqlite", folder / "callfs.sqlite3", "metadata.upgrading")
         await assert_format_2_is_whole(await self.opened(folder / "callfs.sqlite3"))
+
+    def test_equal_states_stay_equal(self) -> None:
+        """The upgrade of a Raft state uses no clock or randomness, and keeps the tables of the state machine."""
+        for source in (FORMAT_1, FORMAT_2):
+            dumps = []
+            for _ in range(2):
+                unpack(source / "raft.tar.xz", folder := self.folder())
+                (path,) = (folder / "n2" / "state").glob("state-*.sqlite3")
+                with closing(sqlite3.connect(path)) as connection:
+                    meta = read_meta(connection)
+                DatabaseFile(path, read_only=False, busy_seconds=1.0).prepare(os.urandom)
+                with closing(sqlite3.connect(path)) as connection:
+                    assert (read_meta(connection), queries.verify(connection)) == (meta, [])
+                    dumps.append(list(connection.iterdump()))
+            assert dumps[0] == dumps[1]
+            assert "replications" not in "".join(dumps[0])
 
     async def test_raft(self) -> None:
         """Each node replays the old lock commands that it had not applied, and then they all convert the same."""
@@ -246,25 +280,22 @@ class StoredFormat2Tests(SqliteBinding, TestCase):
         for place in cluster.places.values():
             await place.start()
         first, *others = [await place.store() for place in cluster.places.values()]
-        await until(lambda: first.supports(Feature.FORMAT_3), "format 3")
-        await first.apply(Activate(at=0))
         assert [await held(store) for store in others] == [await held(first)] * 2
         await assert_format_2_is_whole(first)
 
 
-class StoredPostgresTests(PostgresBinding, TestCase):
+class StoredPostgresTests(PostgresBinding, ImportedSamples, TestCase):
     """Dumps of the tables."""
 
     async def test_format_1(self) -> None:
         store = await self.opened(load_postgres(self.server(), FORMAT_1))
-        assert await held(store) == expected()
+        await assert_equals_export(store, FORMAT_1)
         assert await store.verify() == []
 
     async def test_format_2_after_a_killed_upgrade(self) -> None:
-        """The process is killed after the migration, at each step of the conversion."""
+        """The process is killed in the conversion of the data, after the tables have changed."""
         dsn = load_postgres(self.server(), FORMAT_2)
-        for step in ("metadata.decided", "metadata.before_commit", "metadata.after_commit"):
-            assert is_killed_in_upgrade("postgres", dsn, step)
+        assert is_killed_in_upgrade("postgres", dsn, 3)
         await assert_format_2_is_whole(await self.opened(dsn))
 
     async def test_format_2_on_two_nodes_at_once(self) -> None:
@@ -273,18 +304,18 @@ class StoredPostgresTests(PostgresBinding, TestCase):
         await assert_format_2_is_whole(stores[0])
 
 
-class StoredRedisTests(RedisBinding, TestCase):
+class StoredRedisTests(RedisBinding, ImportedSamples, TestCase):
     """The keys of stores."""
 
     async def test_format_1(self) -> None:
         load_redis(self.server, FORMAT_1)
         store = await self.opened("callfs:")
-        assert await held(store) == expected()
+        await assert_equals_export(store, FORMAT_1)
         assert await store.verify() == []
 
     async def test_format_2_after_a_killed_upgrade(self) -> None:
         """The process is killed after each script, until it gets through."""
-        for step in count(1, tiers.sized(2, 1)):
+        for step in count(1, tiers.sized(4, 1)):
             load_redis(self.server, FORMAT_2)
             is_killed = is_killed_in_upgrade("redis", self.server.address, step)
             store = await self.opened("callfs:")

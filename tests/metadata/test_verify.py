@@ -1,4 +1,4 @@
-"""What ``verify`` finds of a replication queue, or a list of a node's blobs, that isn't what it should be."""
+"""What ``verify`` finds of a tree, or a list of a node's blobs, that isn't what it should be."""
 
 import sqlite3
 from contextlib import closing
@@ -8,11 +8,8 @@ from twisted.trial.unittest import TestCase
 from tests.metadata.postgres.binding import PostgresBinding
 from tests.metadata.redis.binding import RedisBinding
 from tests.metadata.sqlite.binding import TMPFS, SqliteBinding
-from tests.support.commands import TO_S3, Commands
+from tests.support.commands import Commands
 
-NO_FIRST_COPY = "the blob {} is queued for replication, but isn't the primary copy of any file"
-CHANGE_A_FIRST_COPY = "UPDATE blobs SET blob_id = 'another' WHERE role = 0"
-MAKE_IT_A_REPLICA = "UPDATE blobs SET role = 1"
 INODE = "(inode)"
 """Stands for the id of an inode as Redis has it, which is no text."""
 
@@ -43,17 +40,6 @@ class SqliteFindings(SqliteBinding, TestCase):
 
     base_folder = TMPFS
 
-    async def test_an_entry_of_no_first_copy(self) -> None:
-        """An entry whose blob isn't there any more, or is a replica, is found."""
-        for damage in (CHANGE_A_FIRST_COPY, MAKE_IT_A_REPLICA):
-            path, command = self.folder() / "callfs.sqlite3", Commands().create("/f", replicate=TO_S3)
-            store = await self.opened(path)
-            await store.apply(command)
-            connection = sqlite3.connect(path, isolation_level=None)
-            connection.execute(damage)
-            connection.close()
-            assert NO_FIRST_COPY.format(command.blob.id) in await store.verify()
-
     async def test_broken_trees(self):
         for damage, expected in BROKEN_TREES.items():
             await fill(store := await self.opened(path := self.folder() / "callfs.sqlite3"))
@@ -82,22 +68,12 @@ class SqliteFindings(SqliteBinding, TestCase):
 class PostgresFindings(PostgresBinding, TestCase):
     """PostgreSQL."""
 
-    async def test_an_entry_of_no_first_copy(self) -> None:
-        """An entry whose blob isn't there any more, or is a replica, is found."""
-        for damage in (CHANGE_A_FIRST_COPY, MAKE_IT_A_REPLICA):
-            dsn, command = self.server().new_schema(), Commands().create("/f", replicate=TO_S3)
-            store = await self.opened(dsn)
-            await store.apply(command)
-            with self.server().connect(dsn) as connection:
-                connection.execute(damage.replace("blobs", "callfs_blobs"))
-            assert NO_FIRST_COPY.format(command.blob.id) in await store.verify()
-
     async def test_broken_trees(self):
         for damage, expected in BROKEN_TREES.items():
             await fill(store := await self.opened(dsn := self.server().new_schema()))
             with self.server().connect(dsn) as connection:
                 connection.execute("SET session_replication_role = replica")  # skips the foreign keys
-                connection.execute(damage.replace("blobs", "callfs_blobs").replace("inodes", "callfs_tree"))
+                connection.execute(damage.replace("blobs", "callfs_fs_blobs").replace("inodes", "callfs_fs_tree"))
             found = "\n".join(await store.verify())
             assert all(each in found for each in expected), (damage, found)
 
@@ -106,10 +82,10 @@ class RedisFindings(RedisBinding, TestCase):
     """Redis, which keeps its lists itself."""
 
     async def found_after(self, *words: str) -> tuple[str, str, list[str]]:
-        """The blob and the inode of a queued file, and what is found after a command to the server."""
+        """The blob and the inode of a file, and what is found after a command to the server."""
         prefix = f"{self.id()}-{words}:"
         store = await self.opened(prefix)
-        command = Commands().create("/f", replicate=TO_S3)
+        command = Commands().create("/f")
         await store.apply(command)
         assert await store.verify() == []
         names = {"key": prefix + "{fs}:", "blob": command.blob.id, "inode": INODE}
@@ -117,27 +93,6 @@ class RedisFindings(RedisBinding, TestCase):
         given = [word.format(**names).encode().replace(INODE.encode(), stored_id) for word in words]
         self.server.command(*given)
         return command.blob.id, command.inode_id, list(await store.verify())
-
-    async def test_an_entry_that_is_gone(self) -> None:
-        """A list that names an entry which isn't there."""
-        blob_id, _, found = await self.found_after("HDEL", "{key}replications", "{blob}")
-        assert NO_FIRST_COPY.format(blob_id) in found
-        assert "the replication queue indexes are incomplete" in found
-
-    async def test_an_entry_that_a_list_lacks(self) -> None:
-        """An entry that isn't in the queue of its node, or isn't counted where it leads to, or as failing."""
-        for words in (
-            ("ZREM", "{key}q:node-1", "{blob}"),
-            ("ZREM", "{key}replications:to", "s3\0{blob}"),
-            ("ZADD", "{key}replications:failing", "0", "node-1\0{blob}"),
-        ):
-            blob_id, _, found = await self.found_after(*words)
-            assert f"the replication queue indexes are inconsistent for the blob {blob_id}" in found
-
-    async def test_an_entry_of_no_first_copy(self) -> None:
-        """An entry whose file is gone."""
-        blob_id, _, found = await self.found_after("DEL", "{key}i:{inode}")
-        assert NO_FIRST_COPY.format(blob_id) in found
 
     async def test_a_blob_that_its_node_lacks(self) -> None:
         """A file's copy that isn't in the list of its place, and one in the list that no file has."""

@@ -26,15 +26,12 @@ from callfs.model import (
     LocalPlacement,
     Placement,
     Principal,
-    ReplicationTask,
-    S3Placement,
     Shard,
 )
 
 NODE = LocalPlacement("node-1")
 ADMIN = Principal("operator", is_admin=True)
 HOUR = 3_600_000_000
-TO_S3 = ReplicationTask(S3Placement(), "node-1")
 """A second copy, made by the node that has the first."""
 
 

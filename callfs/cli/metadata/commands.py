@@ -151,7 +151,7 @@ def import_command(file: str, again: bool) -> None:
             await new.begin(again)
             total = None if prescanned is None else prescanned.counts.all
             await new.fill(chain(first, chain.from_iterable(batches)), total)
-            await new.finish(reader.header.store_id)
+            await new.finish(reader.header.store_id, reader.commands)
         click.echo(f"Imported {_format_counts(reader.counts)}.")
         _fail_if_damaged(finder, "The store is ready for use")
 
@@ -213,7 +213,6 @@ def _format_counts(counts: Counts) -> str:
         count_text(counts.garbage, "garbage queue entry", "garbage queue entries"),
         count_text(counts.condemned, "condemned blob"),
         count_text(counts.instances, "node"),
-        count_text(counts.replications, "pending replica"),
     )
     return ", ".join((*parts, count_text(counts.records, "other record")) if counts.records else parts)
 

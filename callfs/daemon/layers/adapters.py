@@ -174,7 +174,10 @@ def _build_raw_store(
     if worker_store is not None:
         return worker_store, None
     if not config.raft_metadata:
-        return build_store(config, reactor, pools.queries, metrics, lookups, runtime.failpoint), None
+        node_id = config.instance_discovery.instance_id
+        return build_store(
+            config, reactor, pools.queries, metrics, lookups, runtime.failpoint, node_id=node_id
+        ), None
     membership = build_membership(
         config,
         reactor,

@@ -17,5 +17,4 @@ builds on those listed before it.
 - ``encryption``: the key for new content
 - ``imports``: imports into an empty store
 - ``records``: compare-and-set on the record table
-- ``root_values``, ``activate``: format 2's values in the root inode, and their conversion
 """

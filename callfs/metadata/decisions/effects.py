@@ -18,7 +18,6 @@ from callfs.model import (
     Link,
     LocalPlacement,
     Placement,
-    Replication,
     S3Placement,
 )
 
@@ -83,7 +82,7 @@ class TouchDirectory(msgspec.Struct, frozen=True):
 
 class ReplaceBlob(msgspec.Struct, frozen=True):
     """
-    Replace an inode's blob, queue the old backend blobs as garbage, and remove its replication queue entry.
+    Replace an inode's blob, and queue the old backend blobs as garbage.
 
     Inline data never becomes garbage. This effect, like all others, deletes it immediately.
 
@@ -102,7 +101,7 @@ class ReplaceBlob(msgspec.Struct, frozen=True):
 
 class RemoveInode(msgspec.Struct, frozen=True):
     """
-    Remove a childless inode with its links and replication queue entry, and queue its blobs as garbage.
+    Remove a childless inode with its links, and queue its blobs as garbage.
 
     :param retention: ``None`` if a later effect gives the blob and its inline data to another inode.
     """
@@ -113,7 +112,7 @@ class RemoveInode(msgspec.Struct, frozen=True):
 
 class ReplaceCopies(msgspec.Struct, frozen=True):
     """
-    Set the copies or shards of an inode's content, and remove its replication queue entry.
+    Set the copies or shards of an inode's content.
 
     Unchanged copies keep the same rows. This effect queues no garbage.
 
@@ -123,31 +122,6 @@ class ReplaceCopies(msgspec.Struct, frozen=True):
     inode_id: str
     blob: BlobRef
     content: bytes | None = None
-
-
-class QueueReplication(msgspec.Struct, frozen=True):
-    """Add a replication queue entry for an inode that has none."""
-
-    replication: Replication
-
-
-class ReplaceReplication(msgspec.Struct, frozen=True):
-    """
-    Replace the replication queue entry ``old``, which the decision read, or add one if ``old`` is ``None``.
-
-    :param inode: the file, whose content must still be the same.
-    """
-
-    inode: Inode
-    old: Replication | None
-    replication: Replication
-
-
-class RemoveTree(msgspec.Struct, frozen=True):
-    """Remove all descendants of ``directory`` as :class:`RemoveInode` does. The directory itself stays."""
-
-    directory: str
-    retention: Retention
 
 
 class DetachTree(msgspec.Struct, frozen=True):
@@ -247,20 +221,6 @@ class MarkImport(msgspec.Struct, frozen=True):
     import_id: str
 
 
-class MarkEncrypted(msgspec.Struct, frozen=True):
-    """Raise the store's schema version, so that versions that would mistake ciphertext for damage refuse it."""
-
-
-class MarkFormat(msgspec.Struct, frozen=True):
-    """
-    Raise the store's schema version further, so that the versions before a format refuse it.
-
-    They would ignore a sharing policy (format 5), purge protected history (6), or ignore a child quota (7).
-    """
-
-    number: int
-
-
 class SetStoreId(msgspec.Struct, frozen=True):
     """Set the store's ID and clear the active import."""
 
@@ -279,10 +239,7 @@ Effect = (
     | TouchDirectory
     | ReplaceBlob
     | ReplaceCopies
-    | QueueReplication
-    | ReplaceReplication
     | RemoveInode
-    | RemoveTree
     | DetachTree
     | SetForeignCount
     | MoveTree
@@ -297,8 +254,6 @@ Effect = (
     | DropContent
     | AddCondemned
     | MarkImport
-    | MarkEncrypted
-    | MarkFormat
     | SetStoreId
     | SetRecord
     | DropRecords

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 from callfs import paths
 from callfs.errors import Conflict
 from callfs.metadata.commands import SetEncryption
-from callfs.metadata.decisions.effects import ChangeInode, Decision, MarkEncrypted
+from callfs.metadata.decisions.effects import ChangeInode, Decision
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.storage.encryption import Encryption, encryption_of, with_encryption
 
@@ -24,4 +24,4 @@ def set_encryption(command: SetEncryption, facts: Facts) -> Decision:
     if new == old:
         return Decision(None, ())
     changed = replace(with_encryption(root, new), generation=root.generation + 1)
-    return Decision(None, (ChangeInode(changed), MarkEncrypted()))
+    return Decision(None, (ChangeInode(changed),))

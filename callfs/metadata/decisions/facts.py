@@ -13,7 +13,7 @@ from typing import Protocol
 import msgspec
 
 from callfs.metadata.records import Row
-from callfs.model import Inode, Instance, Link, Replication
+from callfs.model import Inode, Instance, Link
 
 
 class InstanceUsage(msgspec.Struct, frozen=True):
@@ -21,12 +21,10 @@ class InstanceUsage(msgspec.Struct, frozen=True):
     The references that files and queues still have to a node.
 
     :param copies: whether any file has a copy on the node's local disk.
-    :param replications: whether any replication queue entry is assigned to the node or targets it.
     :param garbage: the number of garbage queue entries for the node's local disk.
     """
 
     copies: bool
-    replications: bool
     garbage: int
 
 
@@ -68,9 +66,6 @@ class Facts(Protocol):
 
     def any_condemned(self, blob_ids: Sequence[str]) -> bool:
         """Return whether any of the blobs is condemned."""
-
-    def replication(self, blob_id: str) -> Replication | None:
-        """Return the replication queue entry for this blob."""
 
     def link(self, token_hash: bytes) -> Link | None:
         """Return the link with this token hash."""

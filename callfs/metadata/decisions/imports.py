@@ -12,7 +12,6 @@ from callfs import paths
 from callfs.errors import BadRequest, Conflict
 from callfs.grants import settings_of
 from callfs.metadata.commands import BeginImport, FinishImport, ImportRecords
-from callfs.metadata.decisions.activate import conversion_effects
 from callfs.metadata.decisions.effects import (
     AddCondemned,
     AddGarbage,
@@ -20,10 +19,8 @@ from callfs.metadata.decisions.effects import (
     AddLink,
     Decision,
     Effect,
-    MarkEncrypted,
     MarkImport,
     PutInstance,
-    QueueReplication,
     ReplaceRoot,
     SetStoreId,
     UseLink,
@@ -40,14 +37,12 @@ from callfs.metadata.export_format import (
     InstanceRecord,
     LinkRecord,
     Record,
-    ReplicationRecord,
     TableRecord,
 )
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.items import BY_EXPIRY, BY_PATH, UNFINISHED_ITEMS, UPLOADS
 from callfs.metadata.quotas import has_child_quota
 from callfs.metadata.records import EXPORTED_RANGES, DropRecords, SetRecord, prefix_range
-from callfs.metadata.storage.encryption import encryption_of
 from callfs.metadata.storage.layout import INDEX_PREFIX
 from callfs.model import ROOT_INODE_ID, ROOT_USER
 
@@ -82,9 +77,8 @@ def import_records(command: ImportRecords, facts: Facts) -> Decision:
 def finish_import(command: FinishImport, facts: Facts) -> Decision:
     """Decide :class:`FinishImport`. The feed does not contain the imported files, so it reports a rescan."""
     _check_active(command.import_id, facts)
-    conversion = conversion_effects(facts, command.at)
     rescan = changes.record(facts, ChangeKind.RESCAN, command.at, ROOT_USER, None, (facts.chain(paths.ROOT)[0], ()))
-    return Decision(None, (*conversion, *rescan, SetStoreId(command.store_id)))
+    return Decision(None, (*rescan, SetStoreId(command.store_id)))
 
 
 def _check_active(import_id: str, facts: Facts) -> None:
@@ -97,8 +91,6 @@ def _effects(record: Record) -> Iterator[Effect]:
         case InodeRecord():
             inode = record.inode
             yield ReplaceRoot(inode) if inode.id == ROOT_INODE_ID else AddInode(inode, record.content)
-            if inode.id == ROOT_INODE_ID and encryption_of(inode).fingerprints:
-                yield MarkEncrypted()
             if has_child_quota(inode):
                 yield from index_child_quota(inode)
             yield from (index(inode, subject) for subject in settings_of(inode).grants)
@@ -113,7 +105,5 @@ def _effects(record: Record) -> Iterator[Effect]:
             yield AddCondemned(record.blob_id, record.condemned_at)
         case InstanceRecord():
             yield PutInstance(record.instance)
-        case ReplicationRecord():
-            yield QueueReplication(record.replication)
         case TableRecord():
             yield SetRecord(record.key, None, record.value)

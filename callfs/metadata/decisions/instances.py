@@ -14,7 +14,6 @@ from callfs.metadata.decisions.effects import (
 )
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.retention import hidden_directory_effects
-from callfs.metadata.decisions.root_values import set_root_value
 from callfs.metadata.history.policy import own_history, with_history
 from callfs.metadata.records import DropRecords, key_range
 from callfs.metadata.storage.layout import node_tag
@@ -28,6 +27,7 @@ from callfs.metadata.storage.topology import (
     with_topology,
 )
 from callfs.metadata.storage.walks import WALKS, restart
+from callfs.metadata.system_attributes import with_attribute
 from callfs.model import Inode, Instance
 
 _MAX_FORGOTTEN = 16
@@ -95,8 +95,6 @@ def forget_instance(command: ForgetInstance, facts: Facts) -> Decision:
     usage = facts.instance_usage(command.instance_id)
     if usage.copies:
         raise Conflict(f"files still have copies on {command.instance_id}; drain it first")
-    if usage.replications:
-        raise Conflict(f"pending replications are assigned to or target {command.instance_id}; drain it first")
     clear_drain_flag = drain_flag_effects(facts, command.instance_id, False, command.at)
     root, node = facts.chain(paths.ROOT)[0], command.instance_id
     topology = topology_of(root)
@@ -138,4 +136,5 @@ def drain_flag_effects(facts: Facts, instance_id: str, draining: bool, at: int) 
     if (instance_id in marked) == draining:
         return ()
     names = sorted(marked ^ {instance_id})
-    return (set_root_value(root, DRAINING, msgspec.json.encode(names).decode() if names else "", at),)
+    changed = with_attribute(root, DRAINING, msgspec.json.encode(names).decode() if names else None)
+    return (ChangeInode(msgspec.structs.replace(changed, ctime=at, generation=root.generation + 1)),)

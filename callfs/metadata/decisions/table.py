@@ -11,7 +11,6 @@ from typing import Any
 from callfs.grants import settings_of
 from callfs.metadata.commands import (
     AbandonBlobs,
-    Activate,
     AddRecords,
     BeginImport,
     ChargeFiles,
@@ -34,11 +33,9 @@ from callfs.metadata.commands import (
     Move,
     NoteCopy,
     PostponeExpiry,
-    PostponeReplication,
     Purge,
     PurgeLinks,
     PutFile,
-    QueueRepair,
     RecordLinkPrivacy,
     RefreshLock,
     RegisterInstance,
@@ -55,7 +52,6 @@ from callfs.metadata.commands import (
     UpdateGoal,
     WriteRecords,
 )
-from callfs.metadata.decisions.activate import activate
 from callfs.metadata.decisions.buckets import directories, multipart, publishing, settings, versions
 from callfs.metadata.decisions.buckets.settings import drop_settings
 from callfs.metadata.decisions.effects import AddInode, Decision, Effect, RemoveInode
@@ -82,7 +78,7 @@ from callfs.metadata.decisions.namespace.restore import restore
 from callfs.metadata.decisions.namespace.retained_access import RevokeRetained, Withdraw, revoke_retained, withdraw
 from callfs.metadata.decisions.placement.goals import update_goal
 from callfs.metadata.decisions.placement.index import reindex
-from callfs.metadata.decisions.placement.marks import abandon_blobs, mark_damaged, queue_repair, repair_inline
+from callfs.metadata.decisions.placement.marks import abandon_blobs, mark_damaged, repair_inline
 from callfs.metadata.decisions.placement.relocate import relocate
 from callfs.metadata.decisions.records import write_records
 from callfs.metadata.decisions.tree.charges import charge_files
@@ -130,7 +126,6 @@ _UNINDEXED: _Decisions = {
     PostponeExpiry: postpone_expiry,
     Move: move,
     Relocate: relocate,
-    QueueRepair: queue_repair,
     LockPath: lock_path,
     RefreshLock: refresh_lock,
     UnlockPath: unlock_path,
@@ -147,7 +142,6 @@ _UNINDEXED: _Decisions = {
     BeginImport: begin_import,
     ImportRecords: import_records,
     FinishImport: finish_import,
-    Activate: activate,
     WriteRecords: write_records,
     AddRecords: write_records,
     SetDirectory: set_directory,
@@ -174,6 +168,5 @@ MAINTENANCE_COMMANDS: tuple[type[Command[Any]], ...] = (
     DropGarbage,
     Condemn,
     ForgetCondemned,
-    PostponeReplication,
     ClearImport,
 )

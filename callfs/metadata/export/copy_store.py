@@ -5,15 +5,14 @@ An import is a sequence of short transactions, and daemons refuse to open the st
 last step, every record is read back and compared with the export.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from typing import Any
 
 from callfs.errors import OutcomeUnknown
 from callfs.ids import TokenBytes
-from callfs.metadata.commands import BeginImport, ClearImport, FinishImport, ImportRecords
+from callfs.metadata.commands import BeginImport, ClearImport, Command, FinishImport, ImportRecords
 from callfs.metadata.export_format import (
-    ENCRYPTED_VERSION,
-    VERSION,
     Counts,
     ExportWriter,
     Header,
@@ -60,12 +59,11 @@ async def export_metadata(
     writer: ExportWriter | None = None
 
     def begun(records: Sequence[Record]) -> ExportWriter:
-        # The version depends on the root, which is the first record.
+        # The state of encryption is in the root, which is the first record.
         nonlocal writer
         if writer is None:
-            check_encryption(encryption := encryption_in(records))
-            version = ENCRYPTED_VERSION if encryption.fingerprints else VERSION
-            writer = ExportWriter(Header(store_id=store.store_id, at=at, version=version))
+            check_encryption(encryption_in(records))
+            writer = ExportWriter(Header(store_id=store.store_id, at=at))
             write(writer.begin())
         return writer
 
@@ -153,14 +151,17 @@ class Import:
         if findings:
             raise ImportMismatch(f"the export is inconsistent: {findings[0]}")
 
-    async def finish(self, store_id: str) -> None:
+    async def finish(self, store_id: str, commands: Iterable[Command[Any]] = ()) -> None:
         """
         Finish the import, then reopen the store as a daemon would.
 
         :param store_id: the ID that the store adopts.
+        :param commands: see :attr:`callfs.metadata.export.reader.ExportReader.commands`.
         :raises ImportMismatch: the reopened store has a different ID.
         :raises callfs.metadata.interfaces.StoreUnusable: the store cannot be opened.
         """
+        for command in commands:
+            await self._store.apply(command)
         if self._store.may_rewind:  # the witnesses describe the old store, whose feed this one lacks
             await change_timeline(self._store, self._now(), lambda _: Timeline(began_at=self._now()))
         # If the response is lost, reopening the store reveals the outcome.

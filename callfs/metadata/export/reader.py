@@ -1,19 +1,20 @@
 """Parses an export and rejects a file that is incomplete or that no store could have written."""
 
+import codecs
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import msgspec
 
 from callfs import paths
 from callfs.errors import InvalidPath
+from callfs.formats import check_format, is_current
 from callfs.ids import is_blob_id
+from callfs.metadata.commands import Command
 from callfs.metadata.export_format import (
-    ENCRYPTED_VERSION,
     FORMAT,
     GROUPS,
-    OLDEST_VERSION,
     CondemnedRecord,
     Counts,
     End,
@@ -23,7 +24,6 @@ from callfs.metadata.export_format import (
     InstanceRecord,
     LinkRecord,
     Record,
-    ReplicationRecord,
     TableRecord,
     fitted,
 )
@@ -32,6 +32,7 @@ from callfs.metadata.history.items import HIDDEN_DIRECTORIES, retained_of
 from callfs.metadata.history.lineage import lineage_of
 from callfs.metadata.records import EXPORTED_RANGES, key_problem
 from callfs.metadata.system_attributes import RETAINED
+from callfs.migrations.exports import OldExport
 from callfs.model import (
     MAX_CHECKSUM_BYTES,
     MAX_INLINE_BYTES,
@@ -39,23 +40,17 @@ from callfs.model import (
     REMOVED_INODE_ID,
     ROOT_INODE_ID,
     BlobRef,
-    DamagedShards,
     ErasurePlacement,
     InlinePlacement,
     Inode,
-    LocalPlacement,
     Shard,
 )
 from callfs.runtime.background_hash import BackgroundSha256
 
 MAX_LINE_BYTES = 16 << 20
-"""
-The maximum line length, which is more than any valid record needs. Before version 5, the root's record held all
-WebDAV locks.
-"""
+"""The maximum line length, which is more than any valid record needs."""
 
 _MAX_INTEGER = (1 << 63) - 1
-_MAX_ATTEMPTS = (1 << 31) - 1
 _SHA256_BYTES = 32
 _GROUP_NUMBERS = {group: number for number, group in enumerate(GROUPS)}
 _HIDDEN_IDS = frozenset(HIDDEN_DIRECTORIES.values())
@@ -88,6 +83,17 @@ class ExportReader:
         # Directories with overlong paths whose sections have not started yet.
         self._pending_sections: set[str] = set()
         self._counts = [0] * len(GROUPS)
+        self._conversion: OldExport | None = None
+
+    @property
+    def added(self) -> Sequence[Record]:
+        """The records that the conversion to the current format adds. Import them after those of the lines."""
+        return () if self._conversion is None else self._conversion.added
+
+    @property
+    def commands(self) -> Sequence[Command[Any]]:
+        """The commands that complete that conversion, once all records are imported."""
+        return () if self._conversion is None else self._conversion.commands
 
     @property
     def counts(self) -> Counts:
@@ -108,7 +114,7 @@ class ExportReader:
         A byte order mark, CRLF line endings and a missing final newline are accepted, because editors and file
         transfers introduce them.
 
-        :return: the line's record, or ``None`` for the header and the trailer.
+        :return: the line's record, or ``None`` if it has none, like the header and the trailer.
         :raises ExportUnreadable: the line is invalid.
         """
         self._line_number += 1
@@ -117,7 +123,8 @@ class ExportReader:
                 return None
             raise self._line_error("unexpected data after the end of the export")
         if self._line_number == 1:
-            line = _check_encoding(line)
+            line = line.removeprefix(codecs.BOM_UTF8)
+            self._check_format(line)
         if line.endswith(b"\r\n"):
             line = line[:-2] + b"\n"
         if not line.endswith(b"\n") and not self._is_end(line):
@@ -138,12 +145,12 @@ class ExportReader:
         elif isinstance(value, End):
             self._check_end(value)
             return None
-        else:
+        elif value is not None:
             self._check(value)
             if isinstance(value, TableRecord):
                 self._check_key(value.key)
         self._hash.update(line)
-        return value
+        return value if value is None or self._conversion is None else self._convert(self._conversion, value)
 
     def single_line(self, line: bytes) -> Record | None:
         """
@@ -156,12 +163,14 @@ class ExportReader:
         try:
             value: Header | Record | End = _decode(line)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            if self._is_converted(line):
+                return None
             raise ExportUnreadable(f"a record is damaged ({error})") from error
         if isinstance(value, Header | End):
             return None
         if (problem := record_problem(value)) is not None:
             raise ExportUnreadable(problem)
-        return value
+        return value if self._conversion is None else self._convert(self._conversion, value)
 
     def end(self) -> None:
         """
@@ -174,18 +183,29 @@ class ExportReader:
         if not self._ended:
             raise ExportUnreadable(f"it is truncated: the end record is missing after line {self._line_number}")
 
-    def _parse_header(self, line: bytes) -> Header:
+    def _check_format(self, line: bytes) -> None:
         try:
             probe = msgspec.json.decode(line, type=_FormatProbe)
-        except msgspec.DecodeError:
+        except msgspec.DecodeError, UnicodeDecodeError:
             probe = _FormatProbe()
-        if probe.format != FORMAT:
-            raise ExportUnreadable("it isn't an export of CallFS metadata")
-        if not OLDEST_VERSION <= probe.version <= ENCRYPTED_VERSION:
+        if probe.format != FORMAT or probe.version < 1:
             raise ExportUnreadable(
-                f"it uses format version {probe.version}, but this program supports {OLDEST_VERSION} to "
-                f"{ENCRYPTED_VERSION}; use the version of CallFS that wrote it"
+                "it isn't an export of CallFS metadata; if it is one, unpack it, or save it as UTF-8 with LF line "
+                "endings"
             )
+        check_format(probe.version, "it", ExportUnreadable, may_upgrade=True)
+        self._conversion = None if is_current(probe.version) else OldExport()
+
+    def _convert(self, conversion: OldExport, record: Record) -> Record:
+        try:
+            return conversion.convert(record)
+        except msgspec.DecodeError as error:
+            raise self._line_error(f"the record is damaged ({error})") from error
+
+    def _is_converted(self, line: bytes) -> bool:
+        return self._conversion is not None and self._conversion.take_obsolete(line)
+
+    def _parse_header(self, line: bytes) -> Header:
         value = self._decode_line(line)
         if not isinstance(value, Header) or not _is_id(value.store_id):
             raise self._line_error("invalid header")
@@ -197,10 +217,12 @@ class ExportReader:
         except msgspec.DecodeError, UnicodeDecodeError:
             return False
 
-    def _decode_line(self, line: bytes) -> Header | Record | End:
+    def _decode_line(self, line: bytes) -> Header | Record | End | None:
         try:
             value: Header | Record | End = _decode(line)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            if self._is_converted(line):
+                return None
             raise self._line_error(f"the record is damaged ({error})") from error
         return value
 
@@ -261,35 +283,6 @@ class _FormatProbe(msgspec.Struct, frozen=True):
     version: int = 0
 
 
-_UTF8_BOM = b"\xef\xbb\xbf"
-_UNSUPPORTED_FORMATS: Mapping[bytes, str] = frozendict(
-    {
-        b"\xff\xfe": "it is UTF-16, as PowerShell writes files; convert it with iconv -f UTF-16 -t UTF-8",
-        b"\xfe\xff": "it is UTF-16; convert it with iconv -f UTF-16 -t UTF-8",
-        b"\x1f\x8b": "it is compressed; unpack it first with gunzip",
-        b"BZh": "it is compressed; unpack it first with bunzip2",
-        b"\xfd7zXZ": "it is compressed; unpack it first with unxz",
-        b"\x28\xb5\x2f\xfd": "it is compressed; unpack it first with unzstd",
-        b"PK\x03\x04": "it is compressed; unpack it first with unzip",
-    }
-)
-"""The magic bytes of unsupported encodings and compression formats, each mapped to its error message."""
-
-
-def _check_encoding(line: bytes) -> bytes:
-    """
-    Check the file's encoding and return the first line without a byte order mark.
-
-    :raises ExportUnreadable: the file is compressed or uses an unsupported encoding. The message says which.
-    """
-    for start, message in _UNSUPPORTED_FORMATS.items():
-        if line.startswith(start):
-            raise ExportUnreadable(message)
-    if b"\r" in line.rstrip(b"\r\n"):
-        raise ExportUnreadable("it uses CR line endings; convert them with tr '\\r' '\\n'")
-    return line.removeprefix(_UTF8_BOM)
-
-
 def record_problem(record: Record) -> str | None:
     """Return why no store could hold a record, or ``None`` if it is valid."""
     return _PROBLEMS[type(record)](record)
@@ -335,7 +328,7 @@ def _path_problem(stored: str) -> str | None:
     if paths.is_hidden(stored):
         path = path.replace(paths.HIDDEN_PREFIX, paths.ROOT, 1)
     try:
-        # Earlier versions exported paths of any length.
+        # An export may have paths of any length.
         if paths.canonical(path, MAX_LINE_BYTES) != path or (path == paths.ROOT != stored):
             return "the path isn't canonical"
     except InvalidPath as error:
@@ -442,21 +435,6 @@ def _instance_problem(record: InstanceRecord) -> str | None:
     return None
 
 
-def _replication_problem(record: ReplicationRecord) -> str | None:
-    entry = record.replication
-    target = entry.order.target
-    node = target.instance_id if isinstance(target, LocalPlacement) else None
-    if not is_blob_id(entry.blob_id) or not _is_id(entry.inode_id) or entry.attempts < 0:
-        return "invalid replication queue entry"
-    if not entry.order.by or node == "" or _bad_text(entry.order.by, node):
-        return "a replication queue entry has an invalid node ID"
-    if isinstance(target, DamagedShards) and not all(map(is_blob_id, target.ids)):
-        return "a replication queue entry has an invalid shard ID"
-    if _bad_number(entry.queued_at, entry.due_at) or entry.attempts > _MAX_ATTEMPTS:
-        return "a number is too large for the store"
-    return None
-
-
 def _table_problem(record: TableRecord) -> str | None:
     is_exported = any(start <= record.key < end for start, end in EXPORTED_RANGES)
     return key_problem(record.key) or (None if is_exported else "this kind of record is never exported")
@@ -469,7 +447,6 @@ _PROBLEMS: Mapping[type[Any], Callable[[Any], str | None]] = frozendict(
         GarbageRecord: _garbage_problem,
         CondemnedRecord: _condemned_problem,
         InstanceRecord: _instance_problem,
-        ReplicationRecord: _replication_problem,
         TableRecord: _table_problem,
     }
 )

@@ -2,7 +2,7 @@
 The PostgreSQL metadata store (``metadata_store.type: postgres``).
 
 - ``store``: the store class
-- ``migrations``, ``schema/``: the tables, and the code that creates and upgrades them
+- ``opening``, ``schema/``: the tables, and the code that creates or validates them
 - ``indexes``: the optional indexes for lists
 - ``apply``: applies a command, retrying after a write conflict or a lost connection
 - ``batches``: groups concurrent deletions into one transaction

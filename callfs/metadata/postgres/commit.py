@@ -35,12 +35,12 @@ from callfs.runtime.failpoints import Failpoint
 
 COMMAND_ID_BYTES = 16
 
-_RECORD_RESULT = "INSERT INTO callfs_outcomes (id, result) VALUES (%s, %s)"
+_RECORD_RESULT = "INSERT INTO callfs_fs_outcomes (id, result) VALUES (%s, %s)"
 _SERVER_SECONDS = "extract(epoch FROM now())::float8"
-_FENCE_ATTEMPT = """INSERT INTO callfs_outcomes AS applied (id) VALUES (%s)
+_FENCE_ATTEMPT = """INSERT INTO callfs_fs_outcomes AS applied (id) VALUES (%s)
     ON CONFLICT (id) DO UPDATE SET result = applied.result RETURNING result, extract(epoch FROM now())::float8"""
-_DELETE_EXPIRED = """DELETE FROM callfs_outcomes WHERE id IN (
-    SELECT id FROM callfs_outcomes WHERE at < now() - interval '1 hour' ORDER BY at LIMIT %s)"""
+_DELETE_EXPIRED = """DELETE FROM callfs_fs_outcomes WHERE id IN (
+    SELECT id FROM callfs_fs_outcomes WHERE at < now() - interval '1 hour' ORDER BY at LIMIT %s)"""
 _MAX_OUTCOME_AGE_SECONDS = 1800.0
 """The maximum age of an attempt whose missing row is trusted: half the retention time of the rows."""
 

@@ -12,9 +12,7 @@ import psycopg
 
 Connection = psycopg.Connection[tuple[Any, ...]]
 Row = Sequence[Any]
-_TABLES = re.compile(
-    r"\b(store|inodes|blobs|contents|links|garbage|condemned|instances|replications|records)\b(?!\.)"
-)
+_TABLES = re.compile(r"\b(store|inodes|blobs|contents|links|garbage|condemned|instances|records)\b(?!\.)")
 
 
 def abort_connection(connection: Connection) -> None:
@@ -40,4 +38,4 @@ def abort_after(connection: Connection, seconds: float) -> Iterator[None]:
 
 def adapt_sql(text: str) -> str:
     """Adapt a statement shared by the SQL stores to psycopg's placeholders and this store's table names."""
-    return _TABLES.sub(r"callfs_\1", text).replace("callfs_inodes", "callfs_tree").replace("?", "%s")
+    return _TABLES.sub(r"callfs_fs_\1", text).replace("callfs_fs_inodes", "callfs_fs_tree").replace("?", "%s")

@@ -15,9 +15,9 @@ from callfs.metadata.postgres.statements import Statement
 
 _TOUCHED = "mtime = %s, ctime = %s, generation = generation + 1"
 _COUNTED = "others = others + %s WHERE id = %s AND (others > 0) = %s AND (others + %s > 0) = %s"
-_TOUCH = f"UPDATE callfs_tree SET {_TOUCHED} WHERE id = %s"
-COUNT = f"UPDATE callfs_tree SET {_COUNTED}"
-TOUCH_AND_COUNT = f"UPDATE callfs_tree SET {_TOUCHED}, {_COUNTED}"
+_TOUCH = f"UPDATE callfs_fs_tree SET {_TOUCHED} WHERE id = %s"
+COUNT = f"UPDATE callfs_fs_tree SET {_COUNTED}"
+TOUCH_AND_COUNT = f"UPDATE callfs_fs_tree SET {_TOUCHED}, {_COUNTED}"
 
 
 def directory_statements(effects: Sequence[Effect], seen_counts: Mapping[str, int]) -> Iterator[Statement]:

@@ -20,18 +20,14 @@ from callfs.metadata.decisions.effects import (
     DetachTree,
     DropContent,
     Effect,
-    MarkEncrypted,
-    MarkFormat,
     MarkImport,
     MoveTree,
     PutInstance,
-    QueueReplication,
     RemoveInode,
     RemoveInstance,
     RemoveLink,
     ReplaceBlob,
     ReplaceCopies,
-    ReplaceReplication,
     ReplaceRoot,
     Retention,
     SetForeignCount,
@@ -42,7 +38,6 @@ from callfs.metadata.decisions.effects import (
 from callfs.metadata.postgres import feed
 from callfs.metadata.postgres.connection import adapt_sql
 from callfs.metadata.postgres.directories import directory_statements
-from callfs.metadata.postgres.migrations import ENCRYPTED_MARK, FORMAT_MARKS
 from callfs.metadata.postgres.statements import Statement
 from callfs.metadata.records import DropRecords, SetRecord
 from callfs.metadata.sql import statements as sql
@@ -54,8 +49,6 @@ from callfs.metadata.sql.rows import (
     layout_column,
     link_values,
     placement_columns,
-    replication_values,
-    target_columns,
     terms_column,
     with_roles,
 )
@@ -64,34 +57,30 @@ from callfs.model import INLINE, REMOVED_INODE_ID, BlobRef, Link
 # ruff: noqa: S608 -- statements are built only from constants
 
 OF_INODES = "inode_id = ANY(%s::uuid[])"
-QUEUE_GARBAGE = f"""INSERT INTO callfs_garbage (blob_id, kind, instance_id, size, sha256, not_before_at)
+QUEUE_GARBAGE = f"""INSERT INTO callfs_fs_garbage (blob_id, kind, instance_id, size, sha256, not_before_at)
     SELECT blob_id, kind, instance_id, size, sha256,
         CASE WHEN kind = %s AND role >= 0 THEN %s::bigint ELSE %s::bigint END
-    FROM callfs_blobs WHERE {OF_INODES} AND kind NOT IN {INLINE_DATA_KINDS} ORDER BY blob_id"""
-DROP_CONTENTS = f"""DELETE FROM callfs_contents WHERE blob_id = ANY(ARRAY(
-    SELECT blob_id FROM callfs_blobs WHERE {OF_INODES} AND kind IN {INLINE_DATA_KINDS}))"""
-DETACH_BLOBS = tuple(
-    adapt_sql(detach_blobs(OF_INODES)) for detach_blobs in (sql.delete_replications, sql.delete_blobs)
-)
+    FROM callfs_fs_blobs WHERE {OF_INODES} AND kind NOT IN {INLINE_DATA_KINDS} ORDER BY blob_id"""
+DROP_CONTENTS = f"""DELETE FROM callfs_fs_contents WHERE blob_id = ANY(ARRAY(
+    SELECT blob_id FROM callfs_fs_blobs WHERE {OF_INODES} AND kind IN {INLINE_DATA_KINDS}))"""
+DETACH_BLOBS = adapt_sql(sql.delete_blobs(OF_INODES))
 UNLINK = adapt_sql(sql.delete_links(OF_INODES))
-REMOVE_INODES = "DELETE FROM callfs_tree WHERE id = ANY(%s::uuid[])"
+REMOVE_INODES = "DELETE FROM callfs_fs_tree WHERE id = ANY(%s::uuid[])"
 LOCK_INODES = """SELECT 1 FROM unnest(%s::uuid[], %s::bigint[]) seen (id, generation) CROSS JOIN LATERAL (
-    SELECT FROM callfs_tree i WHERE i.id = seen.id AND i.generation = seen.generation FOR UPDATE) locked"""
+    SELECT FROM callfs_fs_tree i WHERE i.id = seen.id AND i.generation = seen.generation FOR UPDATE) locked"""
 
 _CHANGE_INODE = adapt_sql(f"{sql.CHANGE_INODE} AND generation = ?")
-_DETACH = "UPDATE callfs_tree SET parent_id = %s, name = %s, generation = generation + 1 WHERE id = %s"
-_MOVE_LINK = "UPDATE callfs_links SET inode_id = %s, used_at = %s, terms = %s WHERE token_hash = %s"
+_DETACH = "UPDATE callfs_fs_tree SET parent_id = %s, name = %s, generation = generation + 1 WHERE id = %s"
+_MOVE_LINK = "UPDATE callfs_fs_links SET inode_id = %s, used_at = %s, terms = %s WHERE token_hash = %s"
 _ADD_INODE = adapt_sql(sql.ADD_INODE)
-_ADD_BLOB = """INSERT INTO callfs_blobs (inode_id, role, blob_id, kind, instance_id, size, sha256, layout)
+_ADD_BLOB = """INSERT INTO callfs_fs_blobs (inode_id, role, blob_id, kind, instance_id, size, sha256, layout)
     VALUES (%s, %s, %s, %s, %s, %s, %s, %s)"""
-_REPLACE_ONLY_COPY = """UPDATE callfs_blobs SET blob_id = %s, size = %s, sha256 = %s
+_REPLACE_ONLY_COPY = """UPDATE callfs_fs_blobs SET blob_id = %s, size = %s, sha256 = %s
     WHERE inode_id = %s AND role = 0"""
-_ADD_CONTENT = "INSERT INTO callfs_contents (blob_id, data) VALUES (%s, %s)"
-_REPLACE_CONTENT = "UPDATE callfs_contents SET blob_id = %s, data = %s WHERE blob_id = %s"
-_DROP_CONTENT = "DELETE FROM callfs_contents WHERE blob_id = %s"
-_ADD_MARK = "INSERT INTO callfs_migrations (number) VALUES (%s) ON CONFLICT DO NOTHING"
-_LOCK_INODE = "SELECT 1 FROM callfs_tree WHERE id = %s AND generation = %s FOR UPDATE"
-_PUT_INSTANCE = """INSERT INTO callfs_instances (id, root_id, api_endpoint, last_seen_at) VALUES (%s, %s, %s, %s)
+_ADD_CONTENT = "INSERT INTO callfs_fs_contents (blob_id, data) VALUES (%s, %s)"
+_REPLACE_CONTENT = "UPDATE callfs_fs_contents SET blob_id = %s, data = %s WHERE blob_id = %s"
+_DROP_CONTENT = "DELETE FROM callfs_fs_contents WHERE blob_id = %s"
+_PUT_INSTANCE = """INSERT INTO callfs_fs_instances (id, root_id, api_endpoint, last_seen_at) VALUES (%s, %s, %s, %s)
     ON CONFLICT (id) DO UPDATE SET root_id = excluded.root_id, api_endpoint = excluded.api_endpoint,
     last_seen_at = excluded.last_seen_at"""
 
@@ -99,26 +88,26 @@ _ENABLE_FULL_SCANS = """SELECT set_config(name, 'on', true) FROM unnest(
     ARRAY['enable_seqscan', 'enable_bitmapscan', 'enable_hashjoin', 'enable_mergejoin']) name"""
 # A directory has foreign content if and only if some entry below it has a different owner than that entry's parent.
 _COUNT_FOREIGN = """WITH RECURSIVE marked (id) AS (
-    SELECT c.parent_id FROM callfs_tree c JOIN callfs_tree p ON p.id = c.parent_id WHERE c.owner <> p.owner
-    UNION SELECT i.parent_id FROM marked JOIN callfs_tree i ON i.id = marked.id
+    SELECT c.parent_id FROM callfs_fs_tree c JOIN callfs_fs_tree p ON p.id = c.parent_id WHERE c.owner <> p.owner
+    UNION SELECT i.parent_id FROM marked JOIN callfs_fs_tree i ON i.id = marked.id
     ), counted (id, others) AS (
-    SELECT c.parent_id, count(*) FROM callfs_tree c JOIN callfs_tree p ON p.id = c.parent_id
+    SELECT c.parent_id, count(*) FROM callfs_fs_tree c JOIN callfs_fs_tree p ON p.id = c.parent_id
     LEFT JOIN marked m ON m.id = c.id
     WHERE c.name > '' AND (c.owner <> p.owner OR m.id IS NOT NULL) GROUP BY c.parent_id)
-    UPDATE callfs_tree d SET others = counted.others FROM counted WHERE d.id = counted.id"""
+    UPDATE callfs_fs_tree d SET others = counted.others FROM counted WHERE d.id = counted.id"""
 
 
 _WRITTEN_ELSEWHERE = (TouchDirectory, SetForeignCount, MoveTree)
 """Effects without statements of their own. A tree moves with its top inode."""
 
-_ADD = "INSERT INTO callfs_records (key, value) VALUES (%s, %s)"
-_REPLACE = "UPDATE callfs_records SET value = %s WHERE key = %s AND value = %s"
-_DELETE = "DELETE FROM callfs_records WHERE key = %s AND value = %s"
-_DROP_KEY = "DELETE FROM callfs_records WHERE key = %s"
+_ADD = "INSERT INTO callfs_fs_records (key, value) VALUES (%s, %s)"
+_REPLACE = "UPDATE callfs_fs_records SET value = %s WHERE key = %s AND value = %s"
+_DELETE = "DELETE FROM callfs_fs_records WHERE key = %s AND value = %s"
+_DROP_KEY = "DELETE FROM callfs_fs_records WHERE key = %s"
 _DROP_RANGE = adapt_sql(sql.DROP_RECORDS)
 # An unchanged record is not rewritten, so that it leaves no dead row behind.
 _OVERWRITE = f"""{_ADD} ON CONFLICT (key) DO UPDATE SET value = excluded.value
-    WHERE callfs_records.value <> excluded.value"""
+    WHERE callfs_fs_records.value <> excluded.value"""
 
 
 class _PassLink(NamedTuple):
@@ -215,22 +204,9 @@ def _replace_blob(effect: ReplaceBlob) -> Iterator[Statement]:
 
 def _replace_copies(effect: ReplaceCopies) -> Iterator[Statement]:
     """Replace a file's copies. The preceding effect updated the inode, so its row is locked."""
-    yield from detach_blobs([effect.inode_id])
+    yield Statement(DETACH_BLOBS, ([effect.inode_id],))
     yield from _add_blob(effect.inode_id, effect.blob)
     yield from _add_content(effect.blob, effect.content)
-
-
-def _queue_replication(effect: QueueReplication) -> Iterator[Statement]:
-    yield Statement(adapt_sql(sql.QUEUE_REPLICATION), replication_values(effect.replication), independent=True)
-
-
-def _replace_replication(effect: ReplaceReplication) -> Iterator[Statement]:
-    yield Statement(_LOCK_INODE, (effect.inode.id, effect.inode.generation), rows=1)
-    if effect.old is None:
-        yield from _queue_replication(QueueReplication(effect.replication))
-        return
-    before, after = (target_columns(each.order.target)[0] for each in (effect.old, effect.replication))
-    yield Statement(adapt_sql(sql.CHANGE_REPLICATION), (after, effect.old.blob_id, before), rows=1)
 
 
 def _remove_inodes(effects: Iterator[RemoveInode]) -> Iterator[Statement]:
@@ -257,13 +233,7 @@ def _discard_blobs(
         yield Statement(DROP_CONTENTS, (inode_ids,))
     if retention is not None and any(blob.stored_blobs() for blob in blobs):
         yield Statement(QUEUE_GARBAGE, (LOCAL_KIND, retention.local_at, retention.remote_at, inode_ids))
-    yield from detach_blobs(inode_ids)
-
-
-def detach_blobs(inode_ids: list[str]) -> Iterator[Statement]:
-    """Remove the blob references of the given inodes, and their replication queue entries."""
-    for text in DETACH_BLOBS:
-        yield Statement(text, (inode_ids,))
+    yield Statement(DETACH_BLOBS, (inode_ids,))
 
 
 def _add_link(effect: AddLink) -> Iterator[Statement]:
@@ -325,8 +295,6 @@ _EFFECTS: Mapping[type, Callable[[Any], Iterator[Statement]]] = frozendict(
         DetachTree: _detach_tree,
         ReplaceBlob: _replace_blob,
         ReplaceCopies: _replace_copies,
-        QueueReplication: _queue_replication,
-        ReplaceReplication: _replace_replication,
         AddLink: _add_link,
         _PassLink: _pass_link,
         UseLink: _use_link,
@@ -339,8 +307,6 @@ _EFFECTS: Mapping[type, Callable[[Any], Iterator[Statement]]] = frozendict(
         DropContent: lambda effect: iter([Statement(_DROP_CONTENT, (effect.blob_id,))]),
         AddCondemned: _add_condemned,
         MarkImport: lambda effect: iter([Statement(adapt_sql(sql.MARK_IMPORT), (effect.import_id,))]),
-        MarkEncrypted: lambda _: iter([Statement(_ADD_MARK, (ENCRYPTED_MARK,))]),
-        MarkFormat: lambda effect: iter([Statement(_ADD_MARK, (FORMAT_MARKS[effect.number],))]),
         SetStoreId: _take_identity,
     }
 )

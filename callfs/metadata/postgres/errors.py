@@ -9,7 +9,6 @@ _CONFLICT_CONSTRAINTS = frozenset(
         "callfs_inodes_id",  # the hidden directories have fixed IDs, and are created on first use
         "callfs_inodes_name",
         "callfs_links_hash",
-        "callfs_replications_blob",
         "callfs_records_key",
         "instances_id",
     }

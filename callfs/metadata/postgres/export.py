@@ -22,19 +22,17 @@ from callfs.model import REMOVED_INODE_ID
 LOCKED_IMPORT = adapt_sql(f"{sql.UNFINISHED_IMPORT} FOR UPDATE")
 """The row lock serializes the steps of an import and the commands that must not run during one."""
 
-CONTENTS = "SELECT blob_id, data FROM callfs_contents WHERE blob_id = ANY(%s)"
+CONTENTS = "SELECT blob_id, data FROM callfs_fs_contents WHERE blob_id = ANY(%s)"
 _MAX_BIGINT = (1 << 63) - 1
 # The queues as they will be once all removed trees are purged. These CTEs stand in for the tables that the shared
 # queries refer to. Blobs in removed trees are due for deletion immediately.
 _QUEUES = f"""{adapt_sql(sql.removed_trees(f"'{REMOVED_INODE_ID}'"))},
-    links AS (SELECT l.* FROM callfs_links l LEFT JOIN removed r ON r.id = l.inode_id WHERE r.id IS NULL),
-    replications AS (
-    SELECT q.* FROM callfs_replications q LEFT JOIN removed r ON r.id = q.inode_id WHERE r.id IS NULL),
-    garbage AS (SELECT id, blob_id, kind, instance_id, size, sha256, not_before_at FROM callfs_garbage
+    links AS (SELECT l.* FROM callfs_fs_links l LEFT JOIN removed r ON r.id = l.inode_id WHERE r.id IS NULL),
+    garbage AS (SELECT id, blob_id, kind, instance_id, size, sha256, not_before_at FROM callfs_fs_garbage
     UNION ALL SELECT {_MAX_BIGINT}, b.blob_id, b.kind, b.instance_id, b.size, b.sha256, 0
-    FROM removed r JOIN callfs_blobs b ON b.inode_id = r.id WHERE b.kind NOT IN {INLINE_DATA_KINDS}),
-    condemned AS (SELECT * FROM callfs_condemned), instances AS (SELECT * FROM callfs_instances),
-    records AS (SELECT * FROM callfs_records)"""
+    FROM removed r JOIN callfs_fs_blobs b ON b.inode_id = r.id WHERE b.kind NOT IN {INLINE_DATA_KINDS}),
+    condemned AS (SELECT * FROM callfs_fs_condemned), instances AS (SELECT * FROM callfs_fs_instances),
+    records AS (SELECT * FROM callfs_fs_records)"""
 
 
 class Export:

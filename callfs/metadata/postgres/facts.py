@@ -14,24 +14,21 @@ from callfs.metadata.sql.rows import (
     inode_from_row,
     instance_from_row,
     link_from_row,
-    replication_from_row,
 )
-from callfs.model import Inode, Instance, Link, Replication
+from callfs.model import Inode, Instance, Link
 
 ANY_CHILD = adapt_sql(sql.ANY_CHILD)
 FOREIGN_ENTRIES = adapt_sql(sql.FOREIGN_ENTRIES)
-ANY_CONDEMNED = "SELECT 1 FROM callfs_condemned WHERE blob_id = ANY(%s) LIMIT 1"
+ANY_CONDEMNED = "SELECT 1 FROM callfs_fs_condemned WHERE blob_id = ANY(%s) LIMIT 1"
 CHAIN_AND_CONDEMNED = lookup.CHAIN.replace(
-    ", i.number FROM way", ", EXISTS (SELECT 1 FROM callfs_condemned WHERE blob_id = ANY(%s)) FROM way", 1
+    ", i.number FROM way", ", EXISTS (SELECT 1 FROM callfs_fs_condemned WHERE blob_id = ANY(%s)) FROM way", 1
 )
 # With ORDER BY, stale statistics can make the planner scan all links in hash order.
 LOCKED_LINKS_OF = adapt_sql(sql.LINKS_OF_INODE.replace("ORDER BY token_hash", "FOR UPDATE"))
 LOCKED_LINK = f"{queries.LINK} FOR UPDATE"
-COPIES_ON = "SELECT 1 FROM callfs_blobs WHERE instance_id = %s LIMIT 1"
-REPLICATION = adapt_sql(sql.REPLICATION)
-_REPLICATIONS_ON = adapt_sql(sql.REPLICATIONS_ON)
+COPIES_ON = "SELECT 1 FROM callfs_fs_blobs WHERE instance_id = %s LIMIT 1"
 LOCKED_GARBAGE_ON = """SELECT count(*) FROM
-    (SELECT id FROM callfs_garbage WHERE kind = %s AND instance_id = %s ORDER BY id FOR UPDATE) g"""
+    (SELECT id FROM callfs_fs_garbage WHERE kind = %s AND instance_id = %s ORDER BY id FOR UPDATE) g"""
 
 
 class PostgresFacts:
@@ -132,11 +129,6 @@ class PostgresFacts:
             return self._any_condemned
         return self._connection.execute(ANY_CONDEMNED, (list(blob_ids),)).fetchone() is not None
 
-    def replication(self, blob_id: str) -> Replication | None:
-        """Return the blob's entry in the replication queue."""
-        row = self._connection.execute(REPLICATION, (blob_id,)).fetchone()
-        return None if row is None else replication_from_row(row)
-
     def link(self, token_hash: bytes) -> Link | None:
         """Return the link with this token hash, and lock it until this transaction ends."""
         row = self._connection.execute(LOCKED_LINK, (token_hash,)).fetchone()
@@ -150,16 +142,15 @@ class PostgresFacts:
     def instance(self, instance_id: str) -> Instance | None:
         """Return the node with this ID."""
         row = self._connection.execute(
-            "SELECT id, root_id, api_endpoint, last_seen_at FROM callfs_instances WHERE id = %s", (instance_id,)
+            "SELECT id, root_id, api_endpoint, last_seen_at FROM callfs_fs_instances WHERE id = %s", (instance_id,)
         ).fetchone()
         return None if row is None else instance_from_row(row)
 
     def instance_usage(self, instance_id: str) -> InstanceUsage:
         """Return what is stored on or queued for the node. Its garbage is locked until this transaction ends."""
         copies = self._connection.execute(COPIES_ON, (instance_id,)).fetchone()
-        waiting = self._connection.execute(_REPLICATIONS_ON, (instance_id, instance_id)).fetchone()
         garbage = self._connection.execute(LOCKED_GARBAGE_ON, (LOCAL_KIND, instance_id)).fetchall()
-        return InstanceUsage(copies is not None, waiting is not None, garbage[0][0])
+        return InstanceUsage(copies is not None, garbage[0][0])
 
     def unfinished_import(self) -> str | None:
         """Return the ID of the unfinished import. No import can begin or end until this transaction ends."""

@@ -2,7 +2,7 @@
 Assigns positions to the changes in the PostgreSQL store's feed, and reads the record table.
 
 Transactions do not commit in the order in which they draw sequence numbers, and a shared counter would serialize
-all writers. Writers therefore append to ``callfs_pending_changes``. A read of the feed first moves the committed
+all writers. Writers therefore append to ``callfs_fs_pending_changes``. A read of the feed first moves the committed
 rows to the record table, under a lock that writers never take.
 
 If one command depends on another, it started after the other had committed (see
@@ -32,27 +32,27 @@ MAX_PENDING = 200
 
 RECORDS = adapt_sql(sql.RECORDS)
 LAST_RECORDS = adapt_sql(sql.LAST_RECORDS)
-_APPEND_ONE = "INSERT INTO callfs_pending_changes (value) VALUES (%s)"
-_APPEND_MANY = """INSERT INTO callfs_pending_changes (value)
+_APPEND_ONE = "INSERT INTO callfs_fs_pending_changes (value) VALUES (%s)"
+_APPEND_MANY = """INSERT INTO callfs_fs_pending_changes (value)
     SELECT value FROM unnest(%s::bytea[]) WITH ORDINALITY AS given (value, place) ORDER BY place"""
 RECORD_PAGES = """SELECT w.place, r.key, r.value
     FROM unnest(%s::text[], %s::text[]) WITH ORDINALITY w (low, high, place) CROSS JOIN LATERAL (
-    SELECT key, value FROM callfs_records WHERE key >= w.low AND key < w.high ORDER BY key LIMIT %s) r
+    SELECT key, value FROM callfs_fs_records WHERE key >= w.low AND key < w.high ORDER BY key LIMIT %s) r
     ORDER BY w.place, r.key"""
 # One statement has one snapshot, so a change that is being moved appears exactly once.
-RECENT = f"""(SELECT key, value FROM callfs_records WHERE key >= %s AND key < '{_END}' ORDER BY key LIMIT %s)
-    UNION ALL (SELECT NULL, value FROM callfs_pending_changes ORDER BY number LIMIT %s)"""
+RECENT = f"""(SELECT key, value FROM callfs_fs_records WHERE key >= %s AND key < '{_END}' ORDER BY key LIMIT %s)
+    UNION ALL (SELECT NULL, value FROM callfs_fs_pending_changes ORDER BY number LIMIT %s)"""
 _PENDING = """SELECT count(*), max(number)
-    FROM (SELECT number FROM callfs_pending_changes ORDER BY number LIMIT %s) oldest"""
+    FROM (SELECT number FROM callfs_fs_pending_changes ORDER BY number LIMIT %s) oldest"""
 _BEGIN = Statement("BEGIN", ())
 _LOCK = Statement(
-    f"SELECT pg_advisory_xact_lock({_LOCK_CLASS}, 'callfs_pending_changes'::regclass::oid::integer)", ()
+    f"SELECT pg_advisory_xact_lock({_LOCK_CLASS}, 'callfs_fs_pending_changes'::regclass::oid::integer)", ()
 )
-_ASSIGN_POSITIONS = f"""WITH moved AS (DELETE FROM callfs_pending_changes WHERE number <= %s
+_ASSIGN_POSITIONS = f"""WITH moved AS (DELETE FROM callfs_fs_pending_changes WHERE number <= %s
     RETURNING number, value)
-    INSERT INTO callfs_records (key, value)
+    INSERT INTO callfs_fs_records (key, value)
     SELECT '{_START}' || lpad((row_number() OVER (ORDER BY number) + coalesce((
-    SELECT substr(key, {len(_START) + 1})::bigint FROM callfs_records WHERE key >= '{_START}' AND key < '{_END}'
+    SELECT substr(key, {len(_START) + 1})::bigint FROM callfs_fs_records WHERE key >= '{_START}' AND key < '{_END}'
     ORDER BY key DESC LIMIT 1), 0))::text, 16, '0'), value FROM moved"""
 
 

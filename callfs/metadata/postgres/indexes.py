@@ -56,7 +56,7 @@ def add_missing(connection: Connection, is_in_use: bool) -> None:
 def query_of(selection: Selection, has_owner: bool) -> str:
     """Return the query for a selection. Its parameters are the owner, if it has one, and the limit."""
     of_owner = "AND owner = %s" if has_owner else ""
-    return f"""SELECT {lookup.COLUMNS} FROM (SELECT * FROM callfs_tree WHERE {_CONDITIONS[selection]} {of_owner}
+    return f"""SELECT {lookup.COLUMNS} FROM (SELECT * FROM callfs_fs_tree WHERE {_CONDITIONS[selection]} {of_owner}
     ORDER BY owner LIMIT %s) i {lookup.BLOB}"""
 
 

@@ -45,5 +45,5 @@ def lock_calls(store_key: str, resources: Iterable[str]) -> str:
 
 @functools.lru_cache(256)
 def _key(store_key: str, resource: str) -> int:
-    """Return a resource's lock key, a non-negative ``bigint``. Nodes of all versions must compute the same key."""
+    """Return a resource's lock key, a non-negative ``bigint``. All nodes must compute the same key."""
     return int.from_bytes(hashlib.blake2b(f"{store_key} {resource}".encode(), digest_size=8).digest()) >> 1

@@ -21,22 +21,22 @@ COLUMNS = """i.id, i.parent_id, i.name, i.is_directory, i.mode, i.owner, i.mtime
     i.generation, i.content_type, i.content_id, b.blob_id, b.size, b.sha256, b.kind, b.instance_id,
     CASE WHEN b.layout IS NULL
     THEN (SELECT coalesce(json_agg(json_build_array(r.role, r.blob_id, r.kind, r.instance_id))::text, '[]')
-    FROM callfs_blobs r WHERE r.inode_id = b.inode_id AND r.role > 0)
+    FROM callfs_fs_blobs r WHERE r.inode_id = b.inode_id AND r.role > 0)
     ELSE (SELECT coalesce(json_agg(json_build_array(
     r.role, r.blob_id, r.kind, r.instance_id, r.size, encode(r.sha256, 'hex')))::text, '[]')
-    FROM callfs_blobs r WHERE r.inode_id = b.inode_id AND r.role < 0) END, i.headers, b.layout"""
+    FROM callfs_fs_blobs r WHERE r.inode_id = b.inode_id AND r.role < 0) END, i.headers, b.layout"""
 """The columns that ``sql.rows.inode_from_row`` expects, from inodes ``i`` joined with :data:`BLOB`."""
 # A subquery with a limit runs once per inode. With a plain join, stale statistics (as in a store that was just
 # filled) can make the planner scan all blobs.
-BLOB = """LEFT JOIN LATERAL (SELECT * FROM callfs_blobs f
+BLOB = """LEFT JOIN LATERAL (SELECT * FROM callfs_fs_blobs f
     WHERE f.inode_id = i.id AND f.role = 0 AND NOT i.is_directory LIMIT 1) b ON true"""
 
 # One join per path segment would be planned again on each connection, which takes up to 40 ms for a dozen joins.
 _DOWN = """WITH RECURSIVE way AS (
-    SELECT i.*, 0 AS depth, w.number FROM callfs_tree i CROSS JOIN (VALUES {numbers}) w (number)
+    SELECT i.*, 0 AS depth, w.number FROM callfs_fs_tree i CROSS JOIN (VALUES {numbers}) w (number)
     WHERE i.id = {top}
     UNION ALL SELECT i.*, way.depth + 1, way.number FROM way
-    JOIN callfs_tree i ON i.parent_id = way.id AND i.name = ({names})[way.depth + 1])"""
+    JOIN callfs_fs_tree i ON i.parent_id = way.id AND i.name = ({names})[way.depth + 1])"""
 _ROOT = f"'{ROOT_INODE_ID}'"
 DOWN = _DOWN.format(top=_ROOT, numbers="(0)", names="%s::text[]")
 """A query prefix whose CTE ``way`` holds the existing inodes of a path (given as segments) and its ancestors."""
@@ -46,8 +46,8 @@ DOWN_BOTH = _DOWN.format(
     top=_ROOT, numbers="(0), (1)", names="CASE way.number WHEN 0 THEN %s::text[] ELSE %s::text[] END"
 )
 """Like :data:`DOWN`, but for two paths, which the ``number`` column distinguishes."""
-UP = f"""WITH RECURSIVE way AS (SELECT i.*, 0 AS depth FROM callfs_tree i WHERE i.id = %s
-    UNION ALL SELECT i.*, way.depth + 1 FROM way JOIN callfs_tree i ON i.id = way.parent_id
+UP = f"""WITH RECURSIVE way AS (SELECT i.*, 0 AS depth FROM callfs_fs_tree i WHERE i.id = %s
+    UNION ALL SELECT i.*, way.depth + 1 FROM way JOIN callfs_fs_tree i ON i.id = way.parent_id
     WHERE way.parent_id <> way.id AND way.depth < {paths.MAX_ANCESTOR_DEPTH})"""
 """A query prefix whose CTE ``way`` holds the inode with a given ID and its ancestors."""
 
@@ -56,17 +56,17 @@ _AT_PATH = f"""FROM way i {BLOB} WHERE i.depth = %s AND NOT EXISTS (
     SELECT 1 FROM way a WHERE a.depth < i.depth AND a.mode & {OTHERS_MAY_READ} = 0 AND a.owner <> %s::text)"""
 BY_PATH = f"{DOWN} SELECT {COLUMNS} {_AT_PATH}"
 WITH_CONTENT = f"""{DOWN} SELECT {COLUMNS}, CASE b.kind WHEN '{INLINE_KIND}' THEN (
-    SELECT c.data FROM callfs_contents c WHERE c.blob_id = b.blob_id) END {_AT_PATH}"""
-CONTENT = "SELECT data FROM callfs_contents WHERE blob_id = %s"
+    SELECT c.data FROM callfs_fs_contents c WHERE c.blob_id = b.blob_id) END {_AT_PATH}"""
+CONTENT = "SELECT data FROM callfs_fs_contents WHERE blob_id = %s"
 CHAIN = f"{DOWN} SELECT {COLUMNS}, i.others, i.number FROM way i {BLOB} ORDER BY i.number, i.depth"
 CHAINS = f"{DOWN_BOTH} SELECT {COLUMNS}, i.others, i.number FROM way i {BLOB} ORDER BY i.number, i.depth"
 _WITHOUT_ANCESTOR_HEADERS = COLUMNS.replace("i.headers", "CASE i.depth WHEN 0 THEN i.headers END")
 BY_ID = f"{UP} SELECT {_WITHOUT_ANCESTOR_HEADERS}, i.depth FROM way i {BLOB}"
-BY_BLOB = BY_ID.replace("i.id = %s", "i.id = (SELECT inode_id FROM callfs_blobs WHERE blob_id = %s)", 1)
+BY_BLOB = BY_ID.replace("i.id = %s", "i.id = (SELECT inode_id FROM callfs_fs_blobs WHERE blob_id = %s)", 1)
 # The ancestor chains are followed in parallel, and only as far as the limit consumes rows.
 ANCESTORS = f"""WITH RECURSIVE above AS (
-    SELECT id, parent_id, name FROM callfs_tree WHERE id = ANY(%s::uuid[])
-    UNION SELECT i.id, i.parent_id, i.name FROM above JOIN callfs_tree i ON i.id = above.parent_id)
+    SELECT id, parent_id, name FROM callfs_fs_tree WHERE id = ANY(%s::uuid[])
+    UNION SELECT i.id, i.parent_id, i.name FROM above JOIN callfs_fs_tree i ON i.id = above.parent_id)
     SELECT id, parent_id, name FROM above LIMIT {32 * paths.MAX_ANCESTOR_DEPTH}"""
 
 

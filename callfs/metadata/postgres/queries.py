@@ -11,7 +11,7 @@ from itertools import islice
 from typing import Any
 
 from callfs.errors import MetadataUnavailable
-from callfs.metadata.interfaces import ANY_CREATOR, ReplicationBacklog, StoreStatistics
+from callfs.metadata.interfaces import ANY_CREATOR, StoreStatistics
 from callfs.metadata.postgres import feed, indexes, lookup, tree
 from callfs.metadata.postgres.connection import Connection, adapt_sql
 from callfs.metadata.postgres.search import SearchSource
@@ -27,38 +27,36 @@ from callfs.metadata.sql.rows import (
     instance_from_row,
     link_from_row,
     placement,
-    replication_from_row,
 )
 from callfs.metadata.sql.search import search as search_tree
-from callfs.model import ROOT_INODE_ID, BlobRef, Garbage, Inode, Instance, Link, Replication
+from callfs.model import ROOT_INODE_ID, BlobRef, Garbage, Inode, Instance, Link
 from callfs.paths import ELLIPSIS, MAX_PATH_BYTES
 
 # ruff: noqa: S608 -- statements are built only from constants
 
 _MAX_FINDINGS = 1000
 
-_GARBAGE = """SELECT id, blob_id, size, sha256, kind, instance_id, not_before_at FROM callfs_garbage
+_GARBAGE = """SELECT id, blob_id, size, sha256, kind, instance_id, not_before_at FROM callfs_fs_garbage
     WHERE kind = %s AND {instance} AND not_before_at <= %s
     ORDER BY instance_id, not_before_at, id LIMIT %s"""
 LINK = adapt_sql(sql.LINK)
 ALL_LINKS = adapt_sql(sql.ALL_LINKS)
 LINKS_OF = adapt_sql(sql.LINKS_OF)
-LINKS_TO = """SELECT token_hash, inode_id, created_by, created_at, expires_at, used_at, terms FROM callfs_links
+LINKS_TO = """SELECT token_hash, inode_id, created_by, created_at, expires_at, used_at, terms FROM callfs_fs_links
     WHERE inode_id = ANY(%s)"""
 _APPLIED_COMMANDS = """SELECT extract(epoch FROM now())::float8,
-    ARRAY(SELECT id FROM callfs_outcomes WHERE id = ANY(%s) AND result IS NOT NULL)"""
+    ARRAY(SELECT id FROM callfs_fs_outcomes WHERE id = ANY(%s) AND result IS NOT NULL)"""
 GARBAGE_OF_INSTANCE = _GARBAGE.format(instance="instance_id = %s")
 GARBAGE_OF_ALL = _GARBAGE.format(instance="instance_id IS NULL")
-NAMED_BLOBS = f"""SELECT blob_id FROM callfs_blobs WHERE blob_id = ANY(%(ids)s) AND kind <> '{ERASURE_KIND}'
-    UNION SELECT blob_id FROM callfs_garbage WHERE blob_id = ANY(%(ids)s) AND %(with_garbage)s"""
+NAMED_BLOBS = f"""SELECT blob_id FROM callfs_fs_blobs WHERE blob_id = ANY(%(ids)s) AND kind <> '{ERASURE_KIND}'
+    UNION SELECT blob_id FROM callfs_fs_garbage WHERE blob_id = ANY(%(ids)s) AND %(with_garbage)s"""
 WITH_FOREIGN_ENTRIES = (
-    "SELECT replace(id::text, '-', '') FROM callfs_tree WHERE id = ANY(%s::uuid[]) AND others > 0"
+    "SELECT replace(id::text, '-', '') FROM callfs_fs_tree WHERE id = ANY(%s::uuid[]) AND others > 0"
 )
 CONDEMNED = adapt_sql(sql.CONDEMNED)
-_BLOBS = "SELECT blob_id, size, sha256, kind, instance_id, inode_id FROM callfs_blobs"
+_BLOBS = "SELECT blob_id, size, sha256, kind, instance_id, inode_id FROM callfs_fs_blobs"
 BLOBS = f"{_BLOBS} WHERE blob_id > %s AND kind <> '{ERASURE_KIND}' ORDER BY blob_id LIMIT %s"
 BLOBS_ON = f"{_BLOBS} WHERE instance_id = %s AND blob_id > %s ORDER BY instance_id, blob_id LIMIT %s"
-REPLICATIONS = adapt_sql(sql.REPLICATIONS)
 LISTED = f"""{lookup.UP}, folder AS (
     SELECT CASE WHEN bool_or(id = '{ROOT_INODE_ID}') AND sum(octet_length(name) + 1) <= {MAX_PATH_BYTES + 1} THEN
     coalesce(string_agg('/' || name, '' ORDER BY depth DESC) FILTER (WHERE name > ''), '') END AS path FROM way)
@@ -78,19 +76,18 @@ records, record_pages, recent_changes = feed.records, feed.record_pages, feed.re
 
 # A group's keys sort before its name with "0" in place of the last slash. Each step is one index scan that stops at
 # the first live row. It marks the dead entries that it passes, so later scans skip them without reading the table.
-_FIRST_GROUP = """SELECT substring(key FROM '^.*/') FROM callfs_records
+_FIRST_GROUP = """SELECT substring(key FROM '^.*/') FROM callfs_fs_records
     WHERE key >= {} AND key < %(end)s ORDER BY key LIMIT 1"""
 RECORD_GROUPS = f"""WITH RECURSIVE found (name) AS (SELECT ({_FIRST_GROUP.format("%(start)s")}) UNION ALL
     SELECT ({_FIRST_GROUP.format("left(name, -1) || '0'")}) FROM found WHERE name IS NOT NULL)
     SELECT name FROM found WHERE name IS NOT NULL ORDER BY name"""
 COUNT_RECORDS = adapt_sql(sql.COUNT_RECORDS)
 _PROBE = """SELECT id, current_setting('transaction_read_only'), current_setting('synchronous_standby_names')
-    FROM callfs_store"""
+    FROM callfs_fs_store"""
 MANY_ROWS = 10_000
 """The number of rows from which a count needs its own connection."""
-_COUNT_FEW_RECORDS = "SELECT count(*) FROM (SELECT FROM callfs_records WHERE key >= %s AND key < %s LIMIT %s) few"
-_SHORT_BACKLOG = adapt_sql(
-    sql.REPLICATION_BACKLOG.replace("FROM replications", "FROM (SELECT * FROM replications LIMIT ?) few")
+_COUNT_FEW_RECORDS = (
+    "SELECT count(*) FROM (SELECT FROM callfs_fs_records WHERE key >= %s AND key < %s LIMIT %s) few"
 )
 
 
@@ -226,24 +223,6 @@ def list_blobs(
     ]
 
 
-def replications(connection: Connection, now: int, by: str, limit: int) -> Sequence[Replication]:
-    """Return a page of the replication queue."""
-    return [replication_from_row(row) for row in connection.execute(REPLICATIONS, (by, now, limit)).fetchall()]
-
-
-def replication_backlog(connection: Connection) -> Sequence[ReplicationBacklog]:
-    """Return the replication backlog of each node. This counts the whole queue."""
-    with snapshot(connection, whole_store=True):
-        rows = connection.execute(adapt_sql(sql.REPLICATION_BACKLOG)).fetchall()
-    return [ReplicationBacklog(*row) for row in rows]
-
-
-def short_replication_backlog(connection: Connection) -> Sequence[ReplicationBacklog] | None:
-    """Like :func:`replication_backlog`, but return ``None`` instead of reading :data:`MANY_ROWS` or more."""
-    found = [ReplicationBacklog(*row) for row in connection.execute(_SHORT_BACKLOG, (MANY_ROWS,)).fetchall()]
-    return found if sum(each.waiting for each in found) < MANY_ROWS else None
-
-
 def instances(connection: Connection) -> Sequence[Instance]:
     """Return all nodes that have ever registered."""
     return [instance_from_row(row) for row in connection.execute(adapt_sql(sql.INSTANCES)).fetchall()]
@@ -267,8 +246,7 @@ def statistics(connection: Connection) -> StoreStatistics:
         (size,) = _row(connection, sql.SUM_OF_SIZES)
         (links,) = _row(connection, sql.COUNT_LINKS)
         waiting = count_garbage(connection)
-        queued, repairs = _row(connection, sql.COUNT_REPLICATIONS)
-    return StoreStatistics(files, directories - 1, int(size), links, waiting, queued, repairs)
+    return StoreStatistics(files, directories - 1, int(size), links, waiting)
 
 
 def verify(connection: Connection) -> Sequence[str]:

@@ -17,12 +17,12 @@ _PREFETCH_DIRECTORIES = 64
 NAMES = f"""SELECT w.id, found.* FROM unnest(%s::uuid[]) w (id) CROSS JOIN LATERAL (
     SELECT string_agg(name, '/'), string_agg(name || '/' || replace(id::text, '-', '') || '/'
     || {IS_CLOSED.replace("?", "%s")}, '/') FILTER (WHERE is_directory)
-    FROM (SELECT name, id, is_directory, mode, owner FROM callfs_tree c WHERE c.parent_id = w.id AND c.name > %s
+    FROM (SELECT name, id, is_directory, mode, owner FROM callfs_fs_tree c WHERE c.parent_id = w.id AND c.name > %s
     ORDER BY c.parent_id, c.name LIMIT %s) part) found"""
 # With a plain join instead of the limit, stale statistics can make the planner scan all names.
 ROWS = f"""SELECT {COLUMNS} FROM unnest(%s::uuid[], %s::text[]) w (id, names)
     CROSS JOIN LATERAL unnest(string_to_array(w.names, '/')) n (name) CROSS JOIN LATERAL (
-    SELECT * FROM callfs_tree c WHERE c.parent_id = w.id AND c.name = n.name LIMIT 1) i {BLOB}"""
+    SELECT * FROM callfs_fs_tree c WHERE c.parent_id = w.id AND c.name = n.name LIMIT 1) i {BLOB}"""
 
 
 class SearchSource:

@@ -12,11 +12,10 @@ from zope.interface import implementer
 
 from callfs.errors import MetadataUnavailable
 from callfs.ids import TokenBytes
-from callfs.metadata.activation import activate_or_close
 from callfs.metadata.command_scheduler import CommandScheduler
 from callfs.metadata.commands import Command
 from callfs.metadata.export_format import Record
-from callfs.metadata.interfaces import IMetadataStore, ReplicationBacklog, StoreUnusable, UnfinishedImport
+from callfs.metadata.interfaces import IMetadataStore, StoreUnusable, UnfinishedImport
 from callfs.metadata.postgres import queries, reserve
 from callfs.metadata.postgres.apply import CommandExecutor
 from callfs.metadata.postgres.commit import prune_applied
@@ -24,13 +23,14 @@ from callfs.metadata.postgres.connection import Connection
 from callfs.metadata.postgres.dsn import ConnectionString
 from callfs.metadata.postgres.errors import error_text, lost_connection
 from callfs.metadata.postgres.export import Export
-from callfs.metadata.postgres.migrations import Opened, migrations, prepare
+from callfs.metadata.postgres.opening import Opened, prepare
 from callfs.metadata.postgres.pool import Attempt, ConnectionPool
 from callfs.metadata.postgres.pooler_check import check_sessions
 from callfs.metadata.postgres.retry import AttemptRunner, retry_delays
 from callfs.metadata.receipts import Receipts
 from callfs.metadata.records import Row
 from callfs.metadata.server_store import ServerStore
+from callfs.migrations.stores.takeover import Takeover
 from callfs.model import Inode, Principal
 from callfs.runtime.deferreds import returns_deferred, shielded
 from callfs.runtime.failpoints import Failpoint, no_failpoint
@@ -62,6 +62,7 @@ class PostgresStore(ServerStore):
     :param opened: information from another process of this node that already has the store open. If given, nothing
         is prepared or checked, the server does not have to be reachable, and the other process prunes old command
         IDs.
+    :param node_id: the node whose daemon opens the store. An upgrade does not wait for its previous process.
     :param observer: the metrics that count faults.
     :param failpoint: called on a pool thread with the name of each step that a commit reaches: ``metadata.decided``
         (nothing is written yet), ``metadata.before_commit`` and ``metadata.after_commit``.
@@ -81,6 +82,7 @@ class PostgresStore(ServerStore):
         clock: IReactorTime | None = None,
         read_only: bool = False,
         opened: Opened | None = None,
+        node_id: str | None = None,
         observer: Metrics | None = None,
         failpoint: Failpoint = no_failpoint,
     ) -> None:
@@ -96,6 +98,7 @@ class PostgresStore(ServerStore):
         self._clock = IReactorTime(reactor) if clock is None else clock
         self._observer = Metrics() if observer is None else observer
         self._read_only = read_only
+        self._takeover = Takeover(self._clock.seconds, node_id)
         self._failpoint = failpoint
         self._extras: set[PostgresStore] = set()
         self._counting = DeferredLock()
@@ -120,6 +123,7 @@ class PostgresStore(ServerStore):
         :param expected_id: the ID that the store must have. No other store is created, upgraded or used.
         :raises StoreUnusable: the store cannot be used, for the reason in the message. No resources remain open.
         :raises callfs.errors.MetadataUnavailable: the server is unreachable. The message is meant for the operator.
+        :raises callfs.errors.UpgradeWaiting: other nodes must stop before the tables can be upgraded.
         """
         dsn = ConnectionString(self._dsn)
         pool = ConnectionPool(
@@ -157,15 +161,13 @@ class PostgresStore(ServerStore):
         )
         if self._shared is None:
             self._prune_job.start()
-            if not self._read_only:
-                await activate_or_close(self)
 
     async def _connect_and_prepare(
         self, attempts: AttemptRunner, pool: ConnectionPool, dsn: ConnectionString, expected_id: str | None
     ) -> Opened:
         """Connect and prepare the tables. The timeout applies to reaching the server, but not to migrations."""
         deadline = attempts.deadline()
-        prepare_args = (self._token_bytes, migrations(), expected_id, self._read_only)
+        prepare_args = (self._token_bytes, self._takeover, expected_id, self._read_only)
         for delay in retry_delays():
             attempt = Attempt()
             try:
@@ -175,6 +177,7 @@ class PostgresStore(ServerStore):
                 reason = dsn.redacted(error_text(error)).strip()
                 if not (lost_connection(error) and await pool.is_transient(error)):
                     raise StoreUnusable(f"can't use the PostgreSQL database: {reason}") from None
+                self._takeover.note_outage()
                 if not await attempts.wait_before_retry(delay, deadline):
                     raise MetadataUnavailable(f"can't reach the PostgreSQL database: {reason}") from None
         raise AssertionError
@@ -253,21 +256,13 @@ class PostgresStore(ServerStore):
             self._extras.discard(extra)
             await shielded(extra.close())
 
-    def count_records(self, start: str, end: str) -> Deferred[int]:
-        """Return the number of records in a range."""
-        return self._count(queries.count_few_records, queries.count_records, start, end)
-
-    def replication_backlog(self) -> Deferred[Sequence[ReplicationBacklog]]:
-        """Return the replication backlog per node."""
-        return self._count(queries.short_replication_backlog, queries.replication_backlog)
-
     @returns_deferred
-    async def _count[R](self, bounded: Callable[..., R | None], unbounded: Callable[..., R], *args: Any) -> R:
-        """Count few rows in the pool, and many on a temporary connection without a timeout."""
-        if (result := await self._threaded(bounded, *args)) is not None:
-            return result
+    async def count_records(self, start: str, end: str) -> int:
+        """Count few records in the pool, and many on a temporary connection without a timeout."""
+        if (count := await self._threaded(queries.count_few_records, start, end)) is not None:
+            return count
         async with self._counting, self.extra_connection() as extra:
-            return await extra._threaded(unbounded, *args, limited=False)
+            return await extra._threaded(queries.count_records, start, end, limited=False)
 
     def vacuum(self) -> Deferred[None]:
         """Make the space of deleted rows reusable now, instead of waiting for autovacuum."""
@@ -319,7 +314,7 @@ def _vacuum(connection: Connection) -> None:
     for table in ("outcomes", "pending_changes", "records", "garbage", "contents", "blobs", "tree"):
         # A table's first vacuum needs space for its maps. Truncation would lock the table.
         with suppress(psycopg.errors.DiskFull):
-            connection.execute(f"VACUUM (SKIP_LOCKED, TRUNCATE false, INDEX_CLEANUP true) callfs_{table}")
+            connection.execute(f"VACUUM (SKIP_LOCKED, TRUNCATE false, INDEX_CLEANUP true) callfs_fs_{table}")
 
 
 def _not_open() -> Deferred[Any]:

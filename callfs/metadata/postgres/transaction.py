@@ -31,7 +31,6 @@ from callfs.metadata.commands import (
     DropGarbage,
     ForgetCondemned,
     Move,
-    PostponeReplication,
     Purged,
     PurgeLinks,
     PutFile,
@@ -41,7 +40,7 @@ from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect, Set
 from callfs.metadata.decisions.table import DECISIONS
 from callfs.metadata.postgres import queries
 from callfs.metadata.postgres.connection import Connection, adapt_sql
-from callfs.metadata.postgres.effects import DROP_CONTENTS, REMOVE_INODES, UNLINK, detach_blobs, statements_for
+from callfs.metadata.postgres.effects import DETACH_BLOBS, DROP_CONTENTS, REMOVE_INODES, UNLINK, statements_for
 from callfs.metadata.postgres.export import LOCKED_IMPORT
 from callfs.metadata.postgres.facts import PostgresFacts
 from callfs.metadata.postgres.pipeline import NotReadYet, with_pipelined_reads
@@ -55,13 +54,12 @@ from callfs.model import ROOT_INODE_ID
 
 # Use an array rather than a join, so that the planner uses an index however wrong its statistics are.
 PURGE_LINKS = adapt_sql(f"DELETE FROM links WHERE token_hash = ANY(ARRAY({sql.OLD_LINKS}))")
-POSTPONE = adapt_sql(sql.POSTPONE)
 
 # ruff: noqa: S608 -- statements are built only from constants
 
-_FIRST_ENTRY = """SELECT c.id, c.parent_id, c.is_directory FROM callfs_tree c
+_FIRST_ENTRY = """SELECT c.id, c.parent_id, c.is_directory FROM callfs_fs_tree c
     WHERE c.parent_id = {folder} AND c.name > '' ORDER BY c.parent_id, c.name LIMIT 1"""
-_EMPTY = "NOT EXISTS (SELECT 1 FROM callfs_tree c WHERE c.parent_id = i.id)"
+_EMPTY = "NOT EXISTS (SELECT 1 FROM callfs_fs_tree c WHERE c.parent_id = i.id)"
 _MAX_DEPTH = 16
 # Descend from the directory to its first entry, then to that entry's first entry, and so on. The last entry reached
 # can be removed, unless the descent stopped at the depth limit. Its following siblings are removed with it, except
@@ -70,10 +68,10 @@ LEAVES = f"""WITH RECURSIVE way AS (
     SELECT f.*, 0 AS depth FROM ({_FIRST_ENTRY.format(folder="%s")}) f
     UNION ALL SELECT f.*, way.depth + 1 FROM way CROSS JOIN LATERAL ({_FIRST_ENTRY.format(folder="way.id")}) f
     WHERE way.is_directory AND way.depth < {_MAX_DEPTH})
-    SELECT i.id, NOT i.is_directory OR {_EMPTY} FROM (SELECT * FROM callfs_tree c
+    SELECT i.id, NOT i.is_directory OR {_EMPTY} FROM (SELECT * FROM callfs_fs_tree c
     WHERE c.parent_id = (SELECT parent_id FROM way ORDER BY depth DESC LIMIT 1) AND c.name > ''
     ORDER BY c.parent_id, c.name LIMIT %s) i"""
-MOVE_TO_TOP = f"""UPDATE callfs_tree SET parent_id = '{ROOT_INODE_ID}', name = replace(id::text, '-', '')
+MOVE_TO_TOP = f"""UPDATE callfs_fs_tree SET parent_id = '{ROOT_INODE_ID}', name = replace(id::text, '-', '')
     WHERE id = ANY(%s::uuid[])"""
 _CLEAR_QUEUES = tuple(map(adapt_sql, (sql.CLEAR_GARBAGE, sql.CLEAR_CONDEMNED)))
 
@@ -98,8 +96,8 @@ def _remove_leaves(connection: Connection, limit: int) -> int:
     count = moved = 0
     while count < limit and (entries := connection.execute(LEAVES, (ROOT_INODE_ID, limit - count)).fetchall()):
         if ids := [inode_id for inode_id, is_leaf in entries if is_leaf]:
-            removal = (Statement(UNLINK, (ids,)), Statement(REMOVE_INODES, (ids,)))
-            execute_statements(connection, [Statement(DROP_CONTENTS, (ids,)), *detach_blobs(ids), *removal])
+            removal = (DROP_CONTENTS, DETACH_BLOBS, UNLINK, REMOVE_INODES)
+            execute_statements(connection, [Statement(text, (ids,)) for text in removal])
             count += len(ids)
         elif moved > limit:
             return limit
@@ -229,7 +227,7 @@ def _purge_links(connection: Connection, command: PurgeLinks) -> Purged:
 
 def _drop_garbage(connection: Connection, command: DropGarbage) -> Purged:
     return Purged(
-        connection.execute("DELETE FROM callfs_garbage WHERE id = ANY(%s)", (list(command.ids),)).rowcount
+        connection.execute("DELETE FROM callfs_fs_garbage WHERE id = ANY(%s)", (list(command.ids),)).rowcount
     )
 
 
@@ -246,17 +244,12 @@ def _forget_condemned(connection: Connection, command: ForgetCondemned) -> Purge
     return Purged(connection.execute(adapt_sql(sql.FORGET_CONDEMNED), (command.before_at,)).rowcount)
 
 
-def _postpone(connection: Connection, command: PostponeReplication) -> Purged:
-    return Purged(connection.execute(POSTPONE, (command.due_at, command.by, command.blob_id)).rowcount)
-
-
 _MAINTENANCE_HANDLERS: Mapping[type[Command[Any]], Callable[[Connection, Any], Any]] = frozendict(
     {
         PurgeLinks: _purge_links,
         DropGarbage: _drop_garbage,
         Condemn: _condemn,
         ForgetCondemned: _forget_condemned,
-        PostponeReplication: _postpone,
         ClearImport: clear_import,
     }
 )

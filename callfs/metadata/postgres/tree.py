@@ -22,18 +22,18 @@ _PREFETCH_DIRECTORIES = 64
 _PREFETCH_ROWS = 16
 _MAX_CACHED_DIRECTORIES = 256
 
-OF_CHILDREN = f"""FROM callfs_tree i {BLOB}
+OF_CHILDREN = f"""FROM callfs_fs_tree i {BLOB}
     WHERE i.parent_id = %s AND i.name > %s ORDER BY i.parent_id, i.name LIMIT %s"""
 CHILDREN = f"SELECT {COLUMNS} {OF_CHILDREN}"
 FIRST_CHILDREN = f"""SELECT {COLUMNS} FROM unnest(%s::uuid[]) w (id) CROSS JOIN LATERAL (
-    SELECT * FROM callfs_tree c WHERE c.parent_id = w.id AND c.name > '' ORDER BY c.parent_id, c.name LIMIT %s) i
+    SELECT * FROM callfs_fs_tree c WHERE c.parent_id = w.id AND c.name > '' ORDER BY c.parent_id, c.name LIMIT %s) i
     {BLOB}"""
 # The names for each depth form one array element, so that no name is compared with directories at another depth. A
 # subquery with a limit runs once per name. With a plain join, stale statistics can make the planner scan all names.
 RESUME_SIBLINGS = f"""{DOWN_FROM} SELECT {COLUMNS} FROM way
     CROSS JOIN LATERAL unnest(string_to_array((%s::text[])[way.depth + 1], '/')) w (name)
     CROSS JOIN LATERAL (
-    SELECT * FROM callfs_tree c WHERE c.parent_id = way.id AND c.name = w.name LIMIT 1) i {BLOB}"""
+    SELECT * FROM callfs_fs_tree c WHERE c.parent_id = way.id AND c.name = w.name LIMIT 1) i {BLOB}"""
 ID_BY_PATH = f"{DOWN} SELECT id FROM way WHERE depth = %s"
 
 

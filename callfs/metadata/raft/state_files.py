@@ -18,10 +18,10 @@ import msgspec
 from callfs.cluster.interfaces import SnapshotMeta, StateUnusable
 from callfs.ids import TokenBytes
 from callfs.metadata.interfaces import StoreUnusable
-from callfs.metadata.sqlite.additions import add_indexes
 from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.metadata.sqlite.errors import is_damaged, is_environmental
 from callfs.metadata.sqlite.file_lock import FileLock
+from callfs.metadata.sqlite.indexes import add_indexes
 from callfs.raft.membership import NO_MEMBERSHIP, Membership
 from callfs.runtime.copy_on_write import set_copy_on_write
 from callfs.runtime.durable_files import make_directories, sync_path

@@ -2,7 +2,6 @@
 The Redis metadata store (``metadata_store.type: redis``).
 
 - ``store``: the store class
-- ``upgrade``: converts a store from an older format
 - ``server_settings``: checks that the server does not lose acknowledged writes
 - ``apply``: applies a command, which is decided in Python
 - ``facts``, ``effects``: encode a decision's inputs and effects as script arguments

@@ -44,6 +44,7 @@ from callfs.ids import TokenBytes
 from callfs.metadata.command_scheduler import CommandScheduler
 from callfs.metadata.commands import Command, TakeApart
 from callfs.metadata.decisions.effects import Decision
+from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.table import DECISIONS
 from callfs.metadata.receipts import Receipt, Receipts
 from callfs.metadata.redis.effects import (
@@ -143,6 +144,10 @@ class CommandExecutor:
         finally:
             self._turns.leave(ticket)
 
+    def decide(self, command: Command[Any], facts: Facts) -> Decision:
+        """Return the decision for a command."""
+        return DECISIONS[type(command)](command, facts)
+
     async def _retry(self, command: Command[Any], token: str, deadline: float) -> Any:
         """Attempt a command until it is applied. The token stays the same, so a failed attempt keeps its turn."""
         while (outcome := await self._attempt(command, token, deadline)) is None:
@@ -183,10 +188,10 @@ class CommandExecutor:
                 return None
             facts = PrefetchedFacts(view.facts_by_query)
             try:
-                decision = DECISIONS[type(command)](command, facts)
+                decision = self.decide(command, facts)
                 facts.guard(decision.effects)
             except MissingFact as missing:
-                queries = tuple(dict.fromkeys((*queries, missing.query, *facts.likely_queries(command))))
+                queries = (*queries, missing.query)
                 continue
             except CallFSError:
                 await self._end_turn(token, deadline)

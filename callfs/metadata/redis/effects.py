@@ -12,7 +12,6 @@ from callfs.metadata.commands import (
     DropGarbage,
     ForgetCondemned,
     PostponeExpiry,
-    PostponeReplication,
     Purge,
     Purged,
     PurgeLinks,
@@ -29,18 +28,14 @@ from callfs.metadata.decisions.effects import (
     DetachTree,
     DropContent,
     Effect,
-    MarkEncrypted,
-    MarkFormat,
     MarkImport,
     MoveTree,
     PutInstance,
-    QueueReplication,
     RemoveInode,
     RemoveInstance,
     RemoveLink,
     ReplaceBlob,
     ReplaceCopies,
-    ReplaceReplication,
     ReplaceRoot,
     Retention,
     SetStoreId,
@@ -49,8 +44,6 @@ from callfs.metadata.decisions.effects import (
 )
 from callfs.metadata.records import EXPORTED_RANGES, DropRecords, SetRecord, key_range
 from callfs.metadata.redis.records import (
-    ENCRYPTED_FORMAT,
-    FORMAT_MARKS,
     blob_record,
     decode_reply,
     encode_placement,
@@ -62,7 +55,6 @@ from callfs.metadata.redis.records import (
     packed_id,
     packed_timestamp,
     packed_timestamps,
-    replication_record,
 )
 from callfs.model import LocalPlacement
 
@@ -142,16 +134,6 @@ def _replace_copies(effect: ReplaceCopies | ReplaceBlob) -> ScriptArgs:
     return "copies", packed_id(effect.inode_id), blob_record(effect.blob)
 
 
-def _queue_replication(effect: QueueReplication) -> ScriptArgs:
-    entry = effect.replication
-    return "queue", entry.blob_id, entry.due_at, replication_record(entry)
-
-
-def _replace_replication(effect: ReplaceReplication) -> ScriptArgs:
-    entry = effect.replication
-    return "requeue", entry.blob_id, entry.due_at, replication_record(entry)
-
-
 def _remove_inode(effect: RemoveInode) -> ScriptArgs:
     return "remove", packed_id(effect.inode.id), *_retention_args(effect.retention)
 
@@ -198,8 +180,6 @@ _ENCODERS: Mapping[type[Effect], Callable[[Any], ScriptArgs]] = frozendict(
         TouchDirectory: _touch_directory,
         ReplaceBlob: _replace_blob,
         ReplaceCopies: _replace_copies,
-        QueueReplication: _queue_replication,
-        ReplaceReplication: _replace_replication,
         RemoveInode: _remove_inode,
         DetachTree: _detach_tree,
         AddLink: _add_link,
@@ -213,8 +193,6 @@ _ENCODERS: Mapping[type[Effect], Callable[[Any], ScriptArgs]] = frozendict(
         DropContent: lambda effect: ("drop_content", effect.blob_id),
         AddCondemned: _add_condemned,
         MarkImport: lambda effect: ("mark_import", effect.import_id),
-        MarkEncrypted: lambda _: ("set_format", ENCRYPTED_FORMAT),
-        MarkFormat: lambda effect: ("set_format", FORMAT_MARKS[effect.number]),
         SetStoreId: lambda effect: ("take_identity", effect.store_id),
         DropRecords: lambda effect: ("drop_records", effect.start, effect.end),
         Append: lambda effect: ("append", effect.value),
@@ -234,8 +212,6 @@ def encode_maintenance(command: Command[Any]) -> ScriptArgs | None:
             return "condemn", command.at, len(blob_ids), *blob_ids
         case ForgetCondemned():
             return "forget_condemned", command.before_at
-        case PostponeReplication():
-            return "postpone", command.blob_id, command.due_at, packed_timestamp(command.due_at), command.by or ""
         case ClearImport():
             return "clear_import", command.import_id, command.limit
     return None

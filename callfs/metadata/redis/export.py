@@ -18,7 +18,6 @@ from callfs.metadata.export_format import (
     InstanceRecord,
     LinkRecord,
     Record,
-    ReplicationRecord,
     TableRecord,
     batch_records,
     inline_data_blob_ids,
@@ -32,7 +31,6 @@ from callfs.metadata.redis.records import (
     instance_from,
     link_from,
     packed_ids,
-    replication_from,
 )
 
 RunScript = Callable[..., Awaitable[bytes]]
@@ -71,9 +69,8 @@ async def _read_pages(run_script: RunScript, consume: Callable[[Sequence[Record]
         changes, *rest = decode_reply(await run_script(*args))
         if changes != (changes_before or changes):
             raise MetadataUnavailable(
-                "the metadata changed during the export, and Redis could not keep a snapshot: check that all nodes "
-                "run this version, that the Redis user may write, and that the export is not paused for five "
-                "minutes, then restart it"
+                "the metadata changed during the export, and Redis could not keep a snapshot: check that the Redis "
+                "user may write, and that the export is not paused for five minutes, then restart it"
             )
         changes_before = changes
         return rest
@@ -124,10 +121,6 @@ def _instance(instance_id: bytes, record: bytes) -> Record:
     return InstanceRecord(instance=instance_from(instance_id.decode(), record))
 
 
-def _replication(blob_id: bytes, record: bytes) -> Record:
-    return ReplicationRecord(replication=replication_from(blob_id, record))
-
-
 _RECORDS: tuple[tuple[str, Callable[[bytes, bytes], Record]], ...] = (
     ("inodes", _inode),
     ("links", _link),
@@ -135,5 +128,4 @@ _RECORDS: tuple[tuple[str, Callable[[bytes, bytes], Record]], ...] = (
     ("removed", _garbage),
     ("condemned", _condemned),
     ("instances", _instance),
-    ("replications", _replication),
 )

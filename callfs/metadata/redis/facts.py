@@ -4,7 +4,6 @@ from collections.abc import Mapping, Sequence
 
 from callfs import paths
 from callfs.metadata.commands import (
-    Activate,
     BeginImport,
     ClaimLink,
     Command,
@@ -15,7 +14,6 @@ from callfs.metadata.commands import (
     ImportRecords,
     Purge,
     PutFile,
-    QueueRepair,
     RecordLinkPrivacy,
     RegisterInstance,
     Relocate,
@@ -27,7 +25,6 @@ from callfs.metadata.commands import (
 from callfs.metadata.decisions.effects import ChangeInode, Effect
 from callfs.metadata.decisions.facts import InstanceUsage
 from callfs.metadata.decisions.placement.relocate import new_blob_ids
-from callfs.metadata.decisions.root_values import locks_in
 from callfs.metadata.decisions.tree.purge import MAX_DEPTH
 from callfs.metadata.decisions.tree.replaced import REPLACED_TREES
 from callfs.metadata.history.items import item_path
@@ -40,10 +37,9 @@ from callfs.metadata.redis.records import (
     instance_from,
     link_from,
     packed_id,
-    replication_from,
     rows_from,
 )
-from callfs.model import REMOVED_INODE_ID, Inode, Instance, Link, LocalPlacement, Replication
+from callfs.model import REMOVED_INODE_ID, Inode, Instance, Link, LocalPlacement
 
 FactQuery = tuple[str | bytes, ...]
 
@@ -86,12 +82,6 @@ class PrefetchedFacts:
             if type(effect) is ChangeInode and effect.inode.is_directory:
                 by_path = ("chain", effect.inode.path)
                 self._result(*(by_path if by_path in self._results else ("inode", packed_id(effect.inode.id))))
-
-    def likely_queries(self, command: Command[object]) -> Sequence[FactQuery]:
-        """Return further queries that follow from the results. Converting locks reads the inode of each."""
-        if not isinstance(command, Activate | FinishImport):
-            return ()
-        return [("inode", packed_id(lock.inode_id)) for lock in locks_in(self.chain(paths.ROOT)[0], command.at)]
 
     def inode(self, inode_id: str) -> Inode | None:
         """Return the inode with this ID."""
@@ -139,11 +129,6 @@ class PrefetchedFacts:
         """Return whether any of the blobs is condemned."""
         return self._result(*condemned_query(blob_ids)) == b"1"
 
-    def replication(self, blob_id: str) -> Replication | None:
-        """Return the blob's entry in the replication queue."""
-        record = self._result("replication", blob_id)
-        return replication_from(blob_id.encode(), record) if record else None
-
     def link(self, token_hash: bytes) -> Link | None:
         """Return the link with this token hash."""
         record = self._result("link", token_hash)
@@ -161,8 +146,8 @@ class PrefetchedFacts:
 
     def instance_usage(self, instance_id: str) -> InstanceUsage:
         """Return what is stored on or queued for the node."""
-        copies, waiting, garbage = map(int, self._result(*usage_query(instance_id)).split())
-        return InstanceUsage(copies > 0, waiting > 0, garbage)
+        copies, garbage = map(int, self._result(*usage_query(instance_id)).split())
+        return InstanceUsage(copies > 0, garbage)
 
     def unfinished_import(self) -> str | None:
         """Return the ID of the unfinished import, if any."""
@@ -184,8 +169,6 @@ def initial_queries(command: Command[object]) -> tuple[FactQuery, ...]:
             return ("chain", command.path), condemned_query([each.id for each in command.blob.stored_blobs()])
         case Relocate():
             return ("inode", packed_id(command.inode_id)), condemned_query(new_blob_ids(command))
-        case QueueRepair():
-            return ("inode", packed_id(command.inode_id)), ("replication", command.blob_id)
         case ForgetInstance():
             return (usage_query(command.instance_id),)
         case ConsumeLink() | ClaimLink() | SettleClaim() | RevokeLink() | RecordLinkPrivacy():
@@ -196,7 +179,7 @@ def initial_queries(command: Command[object]) -> tuple[FactQuery, ...]:
             return ("import",), ("empty",)
         case ImportRecords():
             return (("import",),)
-        case Activate() | FinishImport():
+        case FinishImport():
             return ("import",), ("chain", paths.ROOT)
         case TakeApart():
             marks = ("records", *prefix_range(REPLACED_TREES.prefix), str(command.limit))
@@ -223,7 +206,7 @@ def removed_query(directory_id: str, limit: int) -> FactQuery:
 
 def usage_query(instance_id: str) -> FactQuery:
     """Return the query for what is stored on or queued for a node."""
-    return "holdings", instance_id, encode_placement(LocalPlacement(instance_id))
+    return "holdings", encode_placement(LocalPlacement(instance_id))
 
 
 def decode_chain(path: str, parts: Sequence[bytes]) -> Sequence[Inode]:

@@ -7,7 +7,7 @@ from itertools import batched
 from callfs import paths
 from callfs.errors import CallFSError
 from callfs.metadata.export_format import Record
-from callfs.metadata.interfaces import ReplicationBacklog, StoredFile, StoreStatistics
+from callfs.metadata.interfaces import StoredFile, StoreStatistics
 from callfs.metadata.records import Row
 from callfs.metadata.redis.export import export
 from callfs.metadata.redis.facts import decode_chain
@@ -16,7 +16,6 @@ from callfs.metadata.redis.records import (
     ERASURE_LOCATION,
     blob_from,
     decode_reply,
-    decode_sortable_timestamp,
     encode_placement,
     garbage_from,
     garbage_queue_name,
@@ -26,19 +25,18 @@ from callfs.metadata.redis.records import (
     link_from,
     packed_id,
     packed_ids,
-    replication_from,
     rows_from,
 )
 from callfs.metadata.search import Found, Search
 from callfs.metadata.selections import Selection
-from callfs.model import BlobRef, Garbage, Inode, Instance, Link, LocalPlacement, Principal, Replication
+from callfs.model import BlobRef, Garbage, Inode, Instance, Link, LocalPlacement, Principal
 from callfs.permissions import passes_ancestors
 from callfs.redis.connection import Argument
 from callfs.redis.errors import RedisFault
 from callfs.redis.pool import RedisPool, Script
 
 _VERIFY_BATCH_SIZE = 500
-_VERIFY_SECTIONS = ("tree", "removed", "inodes", "replications", "links")
+_VERIFY_SECTIONS = ("tree", "removed", "inodes", "links")
 _BLOB_LOOKUP_BATCH_SIZE = 1000
 
 _SEARCH_PAGE_SIZE = 500
@@ -172,7 +170,7 @@ class RedisQueries:
         return frozenset(by_stored_id[each] for each in decode_reply(reply))
 
     async def select(self, selection: Selection, owner: str | None, limit: int) -> None:
-        """Report that there is no index. The scripts of older nodes would not maintain one."""
+        """Report that there is no index."""
 
     async def named_blobs(self, blob_ids: Sequence[str], with_garbage: bool = True) -> frozenset[str]:
         """See :meth:`IMetadataStore.named_blobs`."""
@@ -200,19 +198,6 @@ class RedisQueries:
             found.append((BlobRef(copy.id, copy.size, copy.sha256, copy.placement), paths.shortened(path.decode())))
         return found
 
-    async def replications(self, now: int, by: str, limit: int) -> Sequence[Replication]:
-        """Return a page of the replication queue."""
-        parts = decode_reply(await self._run_script(PAGES, "replications", by, now, limit))
-        return [replication_from(blob_id, record) for blob_id, record in zip(parts[::2], parts[1::2], strict=True)]
-
-    async def replication_backlog(self) -> Sequence[ReplicationBacklog]:
-        """Return the replication backlog of each node."""
-        parts = iter(decode_reply(await self._run_script(PAGES, "backlog")))
-        return [
-            ReplicationBacklog(by.decode(), int(waiting), int(failing), decode_sortable_timestamp(oldest))
-            for by, waiting, failing, oldest in zip(parts, parts, parts, parts, strict=True)
-        ]
-
     async def instances(self) -> Sequence[Instance]:
         """Return all nodes that have ever registered, sorted by ID."""
         parts = decode_reply(await self._run_script(POINT, "instances"))
@@ -230,8 +215,8 @@ class RedisQueries:
 
     async def statistics(self) -> StoreStatistics:
         """Return the store-wide counts that the scripts maintain."""
-        files, directories, size, _, links, garbage, replications, repairs = await self._counts()
-        return StoreStatistics(files, directories, size, links, garbage, replications, repairs)
+        files, directories, size, _, links, garbage = await self._counts()
+        return StoreStatistics(files, directories, size, links, garbage)
 
     async def _counts(self) -> list[int]:
         return [int(count) for count in decode_reply(await self._run_script(POINT, "statistics"))]

@@ -5,8 +5,7 @@ A record starts with a header that the Lua scripts read and update in place, fol
 them. See ``parse`` and ``copies_of`` in ``lua/common.lua``.
 
 Numbers are big-endian. A string is prefixed with its length in two bytes, or in one byte if it is always short. The
-opaque part can exceed what two bytes can express, because a format 2 root holds all WebDAV locks. IDs of 32
-hex digits are stored as 16 bytes.
+opaque part can exceed what two bytes can express. IDs of 32 hex digits are stored as 16 bytes.
 """
 
 import struct
@@ -20,7 +19,6 @@ from callfs.model import (
     INLINE,
     BlobPlacement,
     BlobRef,
-    DamagedShards,
     ErasurePlacement,
     Garbage,
     InlinePlacement,
@@ -31,17 +29,9 @@ from callfs.model import (
     LinkTerms,
     LocalPlacement,
     Placement,
-    Replication,
-    ReplicationTask,
     S3Placement,
     Shard,
 )
-
-ENCRYPTED_FORMAT = 5
-"""The format number of a store in which encryption has been enabled. Its keys and records are those of format 4."""
-FORMAT_MARKS = {5: 6, 6: 7, 7: 8}
-"""The same for a store that needs a later format of the metadata, by that format's number."""
-LATEST_FORMAT = max(FORMAT_MARKS.values())
 
 _HEAD = struct.Struct(">qqqIB")
 _BLOB = struct.Struct(">q")
@@ -50,7 +40,6 @@ _LINK = struct.Struct(">qqq")
 _TIMESTAMP = struct.Struct(">q")
 _TIMESTAMPS = struct.Struct(">qq")
 _ID_BYTES = 16
-_REPLICATION = struct.Struct(">Iq16s")
 _LENGTH = struct.Struct(">H")
 _LONG = struct.Struct(">HI")
 _LONG_MARKER = 0xFFFF
@@ -61,8 +50,6 @@ _NEVER = -(1 << 63)
 _LOCAL = "localfs:"
 _S3 = "s3"
 _INLINE = "inline"
-_SHARDS = "shards"
-"""The prefix of a replication target that requests a shard repair. The IDs of the damaged shards follow."""
 ERASURE_LOCATION = b"erasure"
 """The location of erasure-coded content as a whole. No data is stored there; the shards hold it."""
 
@@ -349,44 +336,6 @@ def garbage_from(number: bytes, record: bytes) -> Garbage:
 def garbage_number(entry_id: int) -> str:
     """Format a garbage entry's ID as the scripts do: zero-padded, so that text order is numeric order."""
     return f"{entry_id:016d}"
-
-
-def _encode_replication_target(target: BlobPlacement | DamagedShards) -> str:
-    return " ".join((_SHARDS, *target.ids)) if isinstance(target, DamagedShards) else encode_placement(target)
-
-
-def _decode_replication_target(text: str) -> BlobPlacement | DamagedShards:
-    first, *ids = text.split(" ")
-    return DamagedShards(tuple(ids)) if first == _SHARDS else _blob_placement(text)
-
-
-def replication_record(entry: Replication) -> bytes:
-    """Encode a replication queue entry. The record is stored under the blob ID."""
-    texts = (entry.inode_id, entry.order.by, _encode_replication_target(entry.order.target))
-    head = _REPLICATION.pack(entry.attempts, entry.due_at, _encode_sortable_timestamp(entry.queued_at))
-    return head + b"".join(_text(text.encode()) for text in texts)
-
-
-def replication_from(blob_id: bytes, record: bytes) -> Replication:
-    """Decode a replication queue record."""
-    attempts, due_at, queued = _REPLICATION.unpack_from(record)
-    inode_id, at = _read_text(record, _REPLICATION.size)
-    by, at = _read_text(record, at)
-    location, _ = _read_text(record, at)
-    order = ReplicationTask(_decode_replication_target(location.decode()), by.decode())
-    return Replication(
-        blob_id.decode(), inode_id.decode(), order, decode_sortable_timestamp(queued), due_at, attempts
-    )
-
-
-def _encode_sortable_timestamp(at: int) -> bytes:
-    """Encode a timestamp as a string that sorts in the same order."""
-    return b"%016x" % (at - _NEVER)
-
-
-def decode_sortable_timestamp(text: bytes) -> int:
-    """Decode a timestamp that was encoded as a sortable string."""
-    return int(text, 16) + _NEVER
 
 
 def instance_record(instance: Instance) -> bytes:

@@ -15,7 +15,6 @@ from zope.interface import implementer
 
 from callfs.errors import CallFSError, InternalError, MetadataUnavailable
 from callfs.ids import TokenBytes, new_store_id
-from callfs.metadata.activation import activate_or_close
 from callfs.metadata.command_scheduler import CommandScheduler
 from callfs.metadata.commands import Command
 from callfs.metadata.export_format import Record
@@ -24,7 +23,7 @@ from callfs.metadata.receipts import Receipts
 from callfs.metadata.redis.apply import CommandExecutor
 from callfs.metadata.redis.lua import OPEN
 from callfs.metadata.redis.queries import RedisQueries
-from callfs.metadata.redis.records import LATEST_FORMAT, decode_reply, inode_record
+from callfs.metadata.redis.records import decode_reply, inode_record
 from callfs.metadata.redis.server_settings import (
     LOST_DATA_ADVICE,
     SENTINEL_MESSAGE,
@@ -33,8 +32,9 @@ from callfs.metadata.redis.server_settings import (
     memory_usage,
     warn_of_weak_persistence,
 )
-from callfs.metadata.redis.upgrade import FORMAT, UPGRADED_MARKER, upgrade
 from callfs.metadata.server_store import ServerStore
+from callfs.migrations.redis.upgrade import MARKS, OUT_OF_MEMORY_ADVICE, find_old_store, upgrade
+from callfs.migrations.stores.takeover import Takeover
 from callfs.model import ROOT_INODE
 from callfs.redis.access import RedisAccess, UnusableCAFile
 from callfs.redis.errors import RedisFault, Refused, translate_fault
@@ -61,6 +61,7 @@ class RedisStore(ServerStore):
     :param read_only: if true, the store is neither created nor upgraded. Meant for inspection tools.
     :param opened: the store's ID, if another process of this node already has the store open. If given, nothing is
         created or checked, and the server does not have to be reachable yet.
+    :param node_id: the node whose daemon opens the store. An upgrade does not wait for its previous process.
     :param observer: the metrics that count faults.
     """
 
@@ -80,6 +81,7 @@ class RedisStore(ServerStore):
         clock: IReactorTime | None = None,
         read_only: bool = False,
         opened: str = "",
+        node_id: str | None = None,
         observer: Metrics | None = None,
     ) -> None:
         self.store_id = opened
@@ -89,6 +91,7 @@ class RedisStore(ServerStore):
         self._clock = reactor if clock is None else clock
         self._token_bytes = token_bytes
         self._read_only = read_only
+        self._takeover = Takeover(self._clock.seconds, node_id)
         self._observer = Metrics() if observer is None else observer
         self._key = key_prefix + "{fs}:"
         self._new_pool: Callable[[], RedisPool] = lambda: RedisPool(
@@ -118,6 +121,7 @@ class RedisStore(ServerStore):
         :raises callfs.metadata.interfaces.StoreUnusable: the store cannot be used, for the reason in the message.
             No resources remain open.
         :raises callfs.errors.MetadataUnavailable: the server is unreachable. The call may be retried.
+        :raises callfs.errors.UpgradeWaiting: other nodes must stop before the store can be upgraded.
         """
         try:
             pool = self._new_pool()
@@ -127,7 +131,7 @@ class RedisStore(ServerStore):
         try:
             if not self._is_shared:
                 self.store_id, self.was_empty = await open_store(
-                    pool, self._key, self._token_bytes, importing, expected_id, self._read_only
+                    pool, self._key, self._token_bytes, self._takeover, importing, expected_id, self._read_only
                 )
                 await warn_of_weak_persistence(pool)
         except BaseException:
@@ -138,8 +142,6 @@ class RedisStore(ServerStore):
         self._commands = CommandExecutor(
             pool, self._key, self.store_id, self._token_bytes, self._report_fault, self.receipts
         )
-        if not (self._is_shared or self._read_only):
-            await activate_or_close(self)
 
     @property
     def opened(self) -> str:
@@ -255,13 +257,15 @@ async def open_store(
     pool: RedisPool,
     key: str,
     token_bytes: TokenBytes,
+    takeover: Takeover,
     importing: bool,
     expected_id: str | None = None,
     read_only: bool = False,
 ) -> tuple[str, bool]:
     """
-    Find or create the store.
+    Find, create or upgrade the store.
 
+    :param takeover: decides whether the store may be upgraded yet.
     :param importing: whether to accept a store with an unfinished import.
     :param expected_id: the ID that the store must have, or ``None`` to accept any store or create one.
     :param read_only: if true, do not create or upgrade the store.
@@ -269,12 +273,14 @@ async def open_store(
     :raises StoreUnusable: the store cannot be used. The message gives the reason.
     :raises callfs.errors.MetadataUnavailable: the server is unavailable.
     """
-    deadline = pool.deadline()
     new_id = "" if read_only or expected_id is not None else new_store_id(token_bytes)
     try:
-        await check_server(pool, deadline)
-        args = (new_id, FORMAT, UPGRADED_MARKER, inode_record(ROOT_INODE))
-        found = decode_reply(await pool.run_idempotent(OPEN, (key,), *args, deadline=deadline))
+        await check_server(pool, pool.deadline())
+        if (outdated := await find_old_store(pool, key, read_only)) is not None:
+            _check_identity(outdated.store_id, outdated.import_id, importing, expected_id)
+            await upgrade(pool, key, outdated, takeover, token_bytes)
+        args = (new_id, inode_record(ROOT_INODE), *(part for field in MARKS.items() for part in field))
+        found = decode_reply(await pool.run_idempotent(OPEN, (key,), *args, deadline=pool.deadline()))
         if not found:
             if expected_id is not None:
                 raise WrongStore(
@@ -283,33 +289,22 @@ async def open_store(
             raise StoreUnusable(
                 f"there is no metadata store in Redis: correct {_LOCATION_SETTINGS}, or start the daemon once"
             )
-        store_id, stored_format, is_empty, import_id, upgrading = found
-        if import_id and not importing:
-            raise UnfinishedImport
-        if expected_id is not None and store_id.decode() != expected_id:
-            raise WrongStore(
-                expected_id, store_id.decode(), f"Correct {_LOCATION_SETTINGS}, or restore Redis from a backup"
-            )
-        _check_format(stored_format, read_only and upgrading == b"converting")
-        if upgrading and not read_only:
-            await upgrade(pool, key, store_id.decode())
     except Refused as error:
+        takeover.note_outage()
         raise _open_error(error) from error
     except RedisFault as fault:
+        takeover.note_outage()
         raise MetadataUnavailable("the Redis server of the metadata store is not responding") from fault
-    return store_id.decode(), is_empty == b"1"
+    store_id, is_empty, import_id = (part.decode() for part in found)
+    _check_identity(store_id, import_id, importing, expected_id)
+    return store_id, is_empty == "1"
 
 
-def _check_format(stored_format: bytes, needs_upgrade: bool) -> None:
-    if not stored_format.isdigit() or int(stored_format) > LATEST_FORMAT:
-        raise StoreUnusable(
-            f"the metadata in Redis has format {stored_format.decode()!r}, but this version supports up to "
-            f"{LATEST_FORMAT}: use the version of CallFS that wrote it"
-        )
-    if needs_upgrade:
-        raise StoreUnusable(
-            "the metadata in Redis has an older format or is being upgraded: start the daemon once to upgrade it"
-        )
+def _check_identity(store_id: str, import_id: str, importing: bool, expected_id: str | None) -> None:
+    if import_id and not importing:
+        raise UnfinishedImport
+    if expected_id is not None and store_id != expected_id:
+        raise WrongStore(expected_id, store_id, f"Correct {_LOCATION_SETTINGS}, or restore Redis from a backup")
 
 
 def _open_error(error: Refused) -> Exception:
@@ -327,8 +322,8 @@ def _open_error(error: Refused) -> Exception:
         return StoreUnusable("the Redis server has no database with this number: check metadata_store.redis_db")
     if error.code == "OOM":
         return MetadataUnavailable(
-            "the memory of the Redis server is full: raise the limit with redis-cli CONFIG SET maxmemory (an "
-            "upgrade from CallFS 0.1.0 temporarily needs twice the size of the metadata)"
+            "the memory of the Redis server is full: raise the limit with redis-cli CONFIG SET maxmemory "
+            f"({OUT_OF_MEMORY_ADVICE})"
         )
     if error.is_server_state:
         return MetadataUnavailable(

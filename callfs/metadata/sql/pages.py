@@ -9,12 +9,11 @@ from callfs.metadata.export_format import (
     InstanceRecord,
     LinkRecord,
     Record,
-    ReplicationRecord,
     TableRecord,
 )
 from callfs.metadata.records import EXPORTED_RANGES
 from callfs.metadata.sql import statements as sql
-from callfs.metadata.sql.rows import instance_from_row, link_from_row, placement, replication_from_row, unpack_id
+from callfs.metadata.sql.rows import instance_from_row, link_from_row, placement, unpack_id
 from callfs.model import BlobRef
 
 PAGE_ROWS = 1000
@@ -24,8 +23,6 @@ _LINKS = """SELECT token_hash, inode_id, created_by, created_at, expires_at, use
     ORDER BY token_hash"""
 _GARBAGE = "SELECT blob_id, size, sha256, kind, instance_id, not_before_at FROM garbage ORDER BY id"
 _CONDEMNED = "SELECT blob_id, condemned_at FROM condemned ORDER BY blob_id"
-_REPLICATIONS = """SELECT blob_id, inode_id, kind, instance_id, made_by, queued_at, due_at, attempts
-    FROM replications ORDER BY blob_id"""
 _RECORDS = "SELECT key, value FROM records WHERE key >= '{}' AND key < '{}' ORDER BY key"
 
 
@@ -40,10 +37,6 @@ def queue_pages(pages: Pages) -> Generator[Sequence[Record]]:
         (_GARBAGE, _garbage),
         (_CONDEMNED, lambda row: CondemnedRecord(blob_id=row[0], condemned_at=row[1])),
         (sql.INSTANCES, lambda row: InstanceRecord(instance=instance_from_row(row))),
-        (
-            _REPLICATIONS,
-            lambda row: ReplicationRecord(replication=replication_from_row((row[0], unpack_id(row[1]), *row[2:]))),
-        ),
         *((_RECORDS.format(*bounds), _table_record) for bounds in EXPORTED_RANGES),
     )
     for query, record in queries:

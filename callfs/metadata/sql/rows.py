@@ -13,7 +13,6 @@ from callfs.model import (
     INLINE,
     BlobPlacement,
     BlobRef,
-    DamagedShards,
     ErasurePlacement,
     Garbage,
     InlinePlacement,
@@ -24,8 +23,6 @@ from callfs.model import (
     LinkTerms,
     LocalPlacement,
     Placement,
-    Replication,
-    ReplicationTask,
     S3Placement,
     Shard,
 )
@@ -239,42 +236,6 @@ def garbage_from_row(row: Sequence[Any]) -> Garbage:
 def garbage_values(blob: BlobRef, not_before_at: int) -> tuple[Any, ...]:
     """Return the columns of a new garbage entry: blob_id, kind, instance_id, size, sha256, not_before_at."""
     return (blob.id, *placement_columns(blob.placement), blob.size, blob.sha256, not_before_at)
-
-
-_SHARDS = "shards"
-"""The first word in the ``kind`` column of a shard repair task. The IDs of the damaged shards follow it."""
-
-
-def target_columns(target: BlobPlacement | DamagedShards) -> tuple[str, str | None]:
-    """Return the ``kind`` and ``instance_id`` columns for a replication target."""
-    if isinstance(target, DamagedShards):
-        return " ".join((_SHARDS, *target.ids)), None
-    return placement_columns(target)
-
-
-def _replication_target(kind: str, instance_id: str | None) -> BlobPlacement | DamagedShards:
-    first, *ids = kind.split(" ")
-    return DamagedShards(tuple(ids)) if first == _SHARDS else _blob_placement(kind, instance_id)
-
-
-def replication_from_row(row: Sequence[Any]) -> Replication:
-    """Decode a row of blob_id, inode_id, kind, instance_id, made_by, queued_at, due_at, attempts."""
-    task = ReplicationTask(_replication_target(row[2], row[3]), row[4])
-    return Replication(row[0], row[1], task, queued_at=row[5], due_at=row[6], attempts=row[7])
-
-
-def replication_values(entry: Replication) -> tuple[Any, ...]:
-    """Return the columns of a replication queue entry, as :func:`replication_from_row` decodes them."""
-    place = target_columns(entry.order.target)
-    return (
-        entry.blob_id,
-        entry.inode_id,
-        *place,
-        entry.order.by,
-        entry.queued_at,
-        entry.due_at,
-        entry.attempts,
-    )
 
 
 def instance_from_row(row: Sequence[Any]) -> Instance:

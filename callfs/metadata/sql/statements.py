@@ -31,13 +31,6 @@ COUNT_INODES = "SELECT count(*) FILTER (WHERE NOT is_directory), count(*) FILTER
 SUM_OF_SIZES = "SELECT coalesce(sum(size), 0) FROM blobs WHERE role = 0"
 COUNT_LINKS = "SELECT count(*) FROM links"
 COUNT_GARBAGE = "SELECT count(*) FROM garbage"
-COUNT_REPLICATIONS = """SELECT count(*), count(*) FILTER (WHERE substr(kind, 1, 6) = 'shards') FROM replications"""
-REPLICATIONS = """SELECT blob_id, inode_id, kind, instance_id, made_by, queued_at, due_at, attempts
-    FROM replications WHERE made_by = ? AND due_at <= ? ORDER BY made_by, due_at, blob_id LIMIT ?"""
-REPLICATION = """SELECT blob_id, inode_id, kind, instance_id, made_by, queued_at, due_at, attempts
-    FROM replications WHERE blob_id = ?"""
-REPLICATION_BACKLOG = """SELECT made_by, count(*), count(*) FILTER (WHERE attempts > 0), min(queued_at)
-    FROM replications GROUP BY made_by ORDER BY made_by"""
 ANY_CHILD = "SELECT 1 FROM inodes WHERE parent_id = ? AND name > '' LIMIT 1"
 FOREIGN_ENTRIES = "SELECT count(*) FROM inodes WHERE parent_id = ? AND name > '' AND (owner <> ? OR others > 0)"
 IS_EMPTY = """SELECT (SELECT count(*) FROM (SELECT 1 FROM inodes LIMIT 3) few) = 2
@@ -71,12 +64,6 @@ CLEAR_GARBAGE = "DELETE FROM garbage WHERE id IN (SELECT id FROM garbage ORDER B
 CLEAR_CONDEMNED = "DELETE FROM condemned WHERE blob_id IN (SELECT blob_id FROM condemned ORDER BY blob_id LIMIT ?)"
 CLEAR_INSTANCES = "DELETE FROM instances"
 
-QUEUE_REPLICATION = """INSERT INTO replications
-    (blob_id, inode_id, kind, instance_id, made_by, queued_at, due_at, attempts) VALUES (?, ?, ?, ?, ?, ?, ?, ?)"""
-CHANGE_REPLICATION = "UPDATE replications SET kind = ? WHERE blob_id = ? AND kind = ?"
-POSTPONE = """UPDATE replications SET due_at = ?, made_by = coalesce(?, made_by), attempts = attempts + 1
-    WHERE blob_id = ?"""
-REPLICATIONS_ON = "SELECT 1 FROM replications WHERE made_by = ? OR instance_id = ? LIMIT 1"
 DROP_GARBAGE_ON = "DELETE FROM garbage WHERE kind = ? AND instance_id = ?"
 FORGET_INSTANCE = "DELETE FROM instances WHERE id = ?"
 
@@ -84,11 +71,6 @@ FORGET_INSTANCE = "DELETE FROM instances WHERE id = ?"
 def delete_blobs(condition: str) -> str:
     """Return the statement that deletes the blob rows of the inodes matching ``condition`` on ``inode_id``."""
     return f"DELETE FROM blobs WHERE {condition}"
-
-
-def delete_replications(condition: str) -> str:
-    """Return the statement that deletes the replication queue entries matching ``condition`` on ``inode_id``."""
-    return f"DELETE FROM replications WHERE {condition}"
 
 
 def delete_links(condition: str) -> str:
@@ -176,12 +158,6 @@ def invariants(id_literal: Callable[[str], str], as_text: Callable[[str], str]) 
             "the link {} belongs to no file",
             f"""SELECT {as_text("l.token_hash")} FROM links l LEFT JOIN inodes i ON i.id = l.inode_id
             AND (l.terms IS NOT NULL OR NOT i.is_directory) WHERE i.id IS NULL""",
-        ),
-        (
-            "the blob {} is queued for replication, but isn't the primary copy of any file",
-            """SELECT r.blob_id FROM replications r
-            LEFT JOIN blobs b ON b.blob_id = r.blob_id AND b.inode_id = r.inode_id AND b.role = 0
-            WHERE b.blob_id IS NULL""",
         ),
         ("{}", "SELECT 'the root is missing' WHERE (SELECT count(*) FROM inodes WHERE parent_id = id) <> 2"),
     )

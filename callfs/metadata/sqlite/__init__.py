@@ -13,9 +13,9 @@ extends it.
 - ``disk_waits``, ``residency``: decide whether a short query may run on the reactor thread
 - ``statements``, ``rows``: SQLite-specific statements, and conversion between rows and frozen values
 - ``foreign_entries``: recomputes the foreign entry counts after an upgrade or an import
-- ``database_file``: opening, validating and upgrading the database file
+- ``database_file``: opening and validating the database file
 - ``file_lock``: the lock file that gives one process write access
-- ``upgrade``, ``additions``, ``activation``: conversion from format 1, later additions, and the switch to format 3
+- ``indexes``: the optional indexes for lists
 - ``errors``, ``disk``: classification of SQLite errors, and reserved space for deletions on a full disk
 - ``schema/``: the tables
 """

@@ -1,4 +1,4 @@
-"""The database file: locking, schema validation and upgrades, and connections."""
+"""The database file: its creation and validation, and connections."""
 
 import os
 import sqlite3
@@ -11,15 +11,15 @@ from urllib.parse import quote
 from callfs.ids import TokenBytes, new_store_id
 from callfs.metadata.go_server import refuse_go_tables
 from callfs.metadata.interfaces import StoreUnusable, WrongStore
-from callfs.metadata.sqlite import additions
-from callfs.metadata.sqlite.activation import FORMAT_2, FORMAT_3
 from callfs.metadata.sqlite.errors import is_contended, is_damaged
+from callfs.metadata.sqlite.indexes import add_indexes
 from callfs.metadata.sqlite.queries import unfinished_import
 from callfs.metadata.sqlite.rows import REMOVED, ROOT
-from callfs.metadata.sqlite.statements import ADD_TOP, ENCRYPTED_SCHEMA, FORMAT_SCHEMAS
-from callfs.metadata.sqlite.upgrade import FORMAT_1, upgrade
+from callfs.metadata.sqlite.statements import ADD_TOP
+from callfs.migrations.sqlite.upgrade import USER_VERSION, check_version, upgrade
 from callfs.runtime.copy_on_write import set_copy_on_write
 from callfs.runtime.durable_files import sync_path
+from callfs.runtime.failpoints import Failpoint, no_failpoint
 from callfs.runtime.file_status import exists, is_directory
 from callfs.runtime.sqlite_wal import commits_in_log, first_lost_frame
 
@@ -40,8 +40,8 @@ _WAL_SIZE_LIMIT_BYTES = 64 * 1024 * 1024
 def schema() -> str:
     """Return the SQL that creates all tables in an empty database and marks it as a CallFS database."""
     tables = (resources.files("callfs.metadata.sqlite") / "schema/tables.sql").read_text("utf-8")
-    pragmas = f"PRAGMA application_id = {APPLICATION_ID};\nPRAGMA user_version = {FORMAT_2};\n"
-    return f"{tables}\n{additions.ADDITIONS_SQL}{pragmas}"
+    pragmas = f"PRAGMA application_id = {APPLICATION_ID};\nPRAGMA user_version = {USER_VERSION};\n"
+    return f"{tables}\n{pragmas}"
 
 
 class _StateCounters(NamedTuple):
@@ -68,7 +68,6 @@ class DatabaseFile:
         self.read_only = read_only
         self.is_unwritable = False
         self._busy_seconds = busy_seconds
-        self._lacks_records = False
 
     def writer(self, busy_seconds: float) -> sqlite3.Connection:
         """Open the only connection that writes and checkpoints. Each of its commits is durable."""
@@ -86,8 +85,6 @@ class DatabaseFile:
         Open a read-only connection. Unless ``may_wait`` is true, it fails immediately if the database is busy.
         """
         connection = self._connect("ro" if self.read_only else "rw", self._busy_seconds if may_wait else 0)
-        if self._lacks_records:
-            connection.execute(additions.EMPTY_RECORDS_SQL)
         connection.execute("PRAGMA query_only = ON")
         return connection
 
@@ -120,7 +117,13 @@ class DatabaseFile:
         if expected_id is not None and not exists(self.path):
             raise self._wrong_store(expected_id, None)
 
-    def prepare(self, token_bytes: TokenBytes, expected_id: str | None = None, with_indexes: bool = True) -> None:
+    def prepare(
+        self,
+        token_bytes: TokenBytes,
+        expected_id: str | None = None,
+        with_indexes: bool = True,
+        failpoint: Failpoint = no_failpoint,
+    ) -> None:
         """
         Create, upgrade or validate the database so that it has the current schema.
 
@@ -128,12 +131,16 @@ class DatabaseFile:
         :param expected_id: the ID that an existing store must have, or ``None`` to accept any store or create one.
         :param with_indexes: false if the caller adds tables, and then the optional indexes. A salvage expects all
             tables on the first pages.
+        :param failpoint: see :func:`callfs.migrations.sqlite.upgrade.upgrade`.
         :raises StoreUnusable: the database cannot be used. The message gives the reason.
         """
         _check_sqlite()
         self.check_location()
         try:
-            self._prepare(token_bytes, expected_id, with_indexes)
+            self._validate(expected_id)
+            if not self.read_only:
+                upgrade(self.path, lambda: self.writer(self._busy_seconds), schema(), failpoint)
+                self._initialize(token_bytes, with_indexes)
         except sqlite3.Error as error:
             raise StoreUnusable(self._describe_error(error)) from error
 
@@ -247,21 +254,14 @@ class DatabaseFile:
             f"log: rm -f '{log}' '{index}'"
         )
 
-    def _prepare(self, token_bytes: TokenBytes, expected_id: str | None, with_indexes: bool) -> None:
+    def _validate(self, expected_id: str | None) -> None:
         connection = self.reader(may_wait=True) if self.read_only else self.writer(self._busy_seconds)
         try:
             version = self._check_schema_version(connection)
             self._check_integrity(connection)
             self._check_identity(connection, version, expected_id)
-            self._lacks_records = self.read_only and additions.lacks_records(connection)
-            if version == FORMAT_1:
-                self._empty_write_ahead_log(connection)
         finally:
             connection.close()
-        if version == FORMAT_1:
-            self._upgrade()
-        if not self.read_only:
-            self._initialize(token_bytes, with_indexes)
 
     def _check_schema_version(self, connection: sqlite3.Connection) -> int:
         """Validate and return the schema version, which is 0 for an empty file."""
@@ -270,20 +270,7 @@ class DatabaseFile:
         tables = connection.execute("SELECT count(*) FROM sqlite_schema").fetchall()[0][0]
         if application != APPLICATION_ID and (application or version or tables):
             raise StoreUnusable(f"{self.path} is the database of another program")
-        latest = max(FORMAT_SCHEMAS.values())
-        if version > latest:
-            raise StoreUnusable(
-                f"the database {self.path} has schema {version}, written by a newer CallFS, but this version "
-                f"supports only {latest}; reinstall the newer version"
-            )
-        if self.read_only and (version < FORMAT_2 or additions.lacks_link_terms(connection)):
-            raise StoreUnusable(
-                f"the database {self.path} has the older schema {version}: start the daemon once to upgrade it"
-            )
-        if version not in (0, FORMAT_1, FORMAT_2, FORMAT_3, ENCRYPTED_SCHEMA, *FORMAT_SCHEMAS.values()):
-            raise StoreUnusable(
-                f"the database {self.path} has schema {version}, which no released CallFS version uses"
-            )
+        check_version(self.path, version, self.read_only)
         return version
 
     def _check_identity(self, connection: sqlite3.Connection, version: int, expected_id: str | None) -> None:
@@ -306,23 +293,6 @@ class DatabaseFile:
         if finding != "ok":
             raise StoreUnusable(self._corruption_message(finding))
 
-    def _empty_write_ahead_log(self, connection: sqlite3.Connection) -> None:
-        """Checkpoint and remove the write-ahead log, which SQLite would otherwise apply to the upgraded file."""
-        if connection.execute("PRAGMA journal_mode = DELETE").fetchall()[0][0] != "delete":
-            raise StoreUnusable(f"the database {self.path} is in use by another process: stop it and start again")
-
-    def _upgrade(self) -> None:
-        """Replace a format 1 database with one in the current format."""
-        new = self.path.with_name(self.path.name + "-upgrade")
-        try:
-            # A power failure must not resurrect the old log next to the new database.
-            sync_path(self.path.parent)
-            upgrade(self.path, new, schema())
-            os.replace(new, self.path)
-            sync_path(self.path.parent)
-        except OSError as error:
-            raise StoreUnusable(f"can't upgrade the database {self.path}: {error.strerror}") from error
-
     def _initialize(self, token_bytes: TokenBytes, with_indexes: bool) -> None:
         """Enable the write-ahead log, and create the tables if they do not exist."""
         connection = self.writer(self._busy_seconds)
@@ -338,9 +308,8 @@ class DatabaseFile:
                 connection.execute("INSERT INTO store (id) VALUES (?)", (new_store_id(token_bytes),))
                 connection.executemany(ADD_TOP, [(ROOT,), (REMOVED,)])
                 connection.execute("COMMIT")
-            additions.add_missing(connection)
             if with_indexes:
-                additions.add_indexes(connection)
+                add_indexes(connection)
         finally:
             connection.close()
 

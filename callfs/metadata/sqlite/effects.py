@@ -14,19 +14,14 @@ from callfs.metadata.decisions.effects import (
     DetachTree,
     DropContent,
     Effect,
-    MarkEncrypted,
-    MarkFormat,
     MarkImport,
     MoveTree,
     PutInstance,
-    QueueReplication,
     RemoveInode,
     RemoveInstance,
     RemoveLink,
-    RemoveTree,
     ReplaceBlob,
     ReplaceCopies,
-    ReplaceReplication,
     ReplaceRoot,
     Retention,
     SetForeignCount,
@@ -48,19 +43,12 @@ from callfs.metadata.sql.rows import (
 )
 from callfs.metadata.sqlite import statements
 from callfs.metadata.sqlite.foreign_entries import count_foreign_entries
-from callfs.metadata.sqlite.rows import REMOVED, inode_values, pack_id, replication_values
-from callfs.metadata.sqlite.statements import IN_TREE, in_tree
+from callfs.metadata.sqlite.rows import REMOVED, inode_values, pack_id
 from callfs.metadata.sqlite.transaction_cache import Group, TransactionCache
 from callfs.model import BlobRef, ErasurePlacement, Inode
 
-_QUEUE_TREE_GARBAGE = in_tree(statements.queue_garbage(IN_TREE))
-_DELETE_REPLICATIONS, _DELETE_TREE_REPLICATIONS = (
-    sql.delete_replications(sql.OF_INODE),
-    in_tree(sql.delete_replications(IN_TREE)),
-)
-_DELETE_BLOBS, _DELETE_TREE_BLOBS = sql.delete_blobs(sql.OF_INODE), in_tree(sql.delete_blobs(IN_TREE))
-_DROP_CONTENTS_IN_TREE = in_tree(statements.drop_contents(IN_TREE))
-_DELETE_LINKS, _DELETE_TREE_LINKS = sql.delete_links(sql.OF_INODE), in_tree(sql.delete_links(IN_TREE))
+_DELETE_BLOBS = sql.delete_blobs(sql.OF_INODE)
+_DELETE_LINKS = sql.delete_links(sql.OF_INODE)
 
 # Within a group, a batched statement fails exactly when it would fail if inodes were processed one at a time. It
 # does not depend on what the group's other statements write for other inodes.
@@ -161,7 +149,6 @@ def _replace_blob(cache: TransactionCache, effect: ReplaceBlob) -> None:
     old, new = effect.old, effect.blob
     if effect.heir is None:
         _queue_garbage(cache, _REPLACING, old, effect.retention)
-    _delete_replication(cache, effect.inode_id)
     if _has_one_row(old) and _has_one_row(new):
         (values,) = _blob_values(cache, effect.inode_id, new)
         cache.defer_write(_REPLACING, statements.REPLACE_ONLY_COPY, (*values[2:6], values[0]))
@@ -178,26 +165,10 @@ def _has_one_row(blob: BlobRef) -> bool:
 
 
 def _replace_copies(cache: TransactionCache, effect: ReplaceCopies) -> None:
-    _delete_replication(cache, effect.inode_id)
     cache.connection.execute(_DELETE_BLOBS, (pack_id(effect.inode_id),))
     _add_blob(cache, effect.inode_id, effect.blob)
     if effect.content is not None:
         cache.connection.execute(statements.ADD_CONTENT, (effect.blob.id, effect.content))
-
-
-def _queue_replication(cache: TransactionCache, effect: QueueReplication) -> None:
-    cache.connection.execute(sql.QUEUE_REPLICATION, replication_values(effect.replication))
-    cache.non_empty.replications = True
-
-
-def _replace_replication(cache: TransactionCache, effect: ReplaceReplication) -> None:
-    _delete_replication(cache, effect.inode.id)
-    _queue_replication(cache, QueueReplication(effect.replication))
-
-
-def _delete_replication(cache: TransactionCache, inode_id: str) -> None:
-    if cache.non_empty.replications:
-        cache.connection.execute(_DELETE_REPLICATIONS, (pack_id(inode_id),))
 
 
 def _remove_inode(cache: TransactionCache, effect: RemoveInode) -> None:
@@ -205,7 +176,6 @@ def _remove_inode(cache: TransactionCache, effect: RemoveInode) -> None:
     if not inode.is_directory:
         if inode.blob is not None and effect.retention is not None:
             _queue_garbage(cache, _REMOVING, inode.blob, effect.retention)
-        _delete_replication(cache, inode.id)
         cache.defer_write(_REMOVING, _DELETE_BLOBS, (pack_id(inode.id),))
     if cache.non_empty.links:
         cache.connection.execute(_DELETE_LINKS, (pack_id(inode.id),))
@@ -214,29 +184,12 @@ def _remove_inode(cache: TransactionCache, effect: RemoveInode) -> None:
 
 
 def _queue_garbage(cache: TransactionCache, group: Group, blob: BlobRef, retention: Retention) -> None:
-    """Queue a blob's backend data as garbage in ID order, like :func:`statements.queue_garbage`."""
+    """Queue a blob's backend data as garbage in ID order."""
     if blob.metadata_bytes is not None:
         cache.defer_write(group, statements.DROP_CONTENT, (blob.id,))
     for each in sorted(blob.stored_blobs(), key=lambda each: each.id):
         at = retention.timestamp_for(each.placement, bool(blob.shards))
         cache.defer_write(group, sql.ADD_GARBAGE, garbage_values(each, at))
-
-
-def _remove_tree(cache: TransactionCache, effect: RemoveTree) -> None:
-    cache.look_up((effect.directory,))
-    directory = cache.inodes.at(effect.directory)
-    cache.invalidate()
-    top = None if directory is None else pack_id(directory.id)
-    times = (LOCAL_KIND, effect.retention.local_at, effect.retention.remote_at)
-    cache.connection.execute(_QUEUE_TREE_GARBAGE, (top, *times))
-    for statement in (
-        _DELETE_TREE_REPLICATIONS,
-        _DROP_CONTENTS_IN_TREE,
-        _DELETE_TREE_BLOBS,
-        _DELETE_TREE_LINKS,
-        statements.REMOVE_TREE,
-    ):
-        cache.connection.execute(statement, (top,))
 
 
 def _move_tree(cache: TransactionCache, _effect: MoveTree) -> None:
@@ -302,11 +255,6 @@ def _mark_import(cache: TransactionCache, effect: MarkImport) -> None:
     cache.connection.execute(sql.MARK_IMPORT, (effect.import_id,))
 
 
-def _raise_schema(cache: TransactionCache, version: int) -> None:
-    if cache.connection.execute("PRAGMA user_version").fetchall()[0][0] < version:
-        cache.connection.execute(f"PRAGMA user_version = {version}")
-
-
 def _set_store_id(cache: TransactionCache, effect: SetStoreId) -> None:
     """Finish an import, and compute the foreign entry counts that the imported records lack."""
     cache.invalidate()
@@ -339,10 +287,7 @@ EFFECTS: Mapping[type[Effect], Callable[[TransactionCache, Any], None]] = frozen
         TouchDirectory: _touch_directory,
         ReplaceBlob: _replace_blob,
         ReplaceCopies: _replace_copies,
-        QueueReplication: _queue_replication,
-        ReplaceReplication: _replace_replication,
         RemoveInode: _remove_inode,
-        RemoveTree: _remove_tree,
         MoveTree: _move_tree,
         DetachTree: _detach_tree,
         SetForeignCount: _set_foreign_count,
@@ -357,8 +302,6 @@ EFFECTS: Mapping[type[Effect], Callable[[TransactionCache, Any], None]] = frozen
         DropContent: _drop_content,
         AddCondemned: _add_condemned,
         MarkImport: _mark_import,
-        MarkEncrypted: lambda cache, _: _raise_schema(cache, statements.ENCRYPTED_SCHEMA),
-        MarkFormat: lambda cache, effect: _raise_schema(cache, statements.FORMAT_SCHEMAS[effect.number]),
         SetStoreId: _set_store_id,
         SetRecord: _set_record,
         DropRecords: _drop_records,

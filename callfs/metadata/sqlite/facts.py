@@ -11,12 +11,11 @@ from callfs.metadata.sql.rows import (
     inode_from_row,
     instance_from_row,
     link_from_row,
-    replication_from_row,
 )
 from callfs.metadata.sqlite import queries, statements
 from callfs.metadata.sqlite.rows import pack_id, with_inode_id
 from callfs.metadata.sqlite.transaction_cache import TransactionCache
-from callfs.model import Inode, Instance, Link, Replication
+from callfs.model import Inode, Instance, Link
 
 COUNT_GARBAGE_ON = "SELECT count(*) FROM garbage WHERE kind = ? AND instance_id = ?"
 
@@ -98,11 +97,6 @@ class SqliteFacts:
             for blob_id in blob_ids
         )
 
-    def replication(self, blob_id: str) -> Replication | None:
-        """Return the replication queue entry for this blob."""
-        rows = self._cache.connection.execute(sql.REPLICATION, (blob_id,)).fetchall()
-        return replication_from_row(with_inode_id(rows[0])) if rows else None
-
     def link(self, token_hash: bytes) -> Link | None:
         """Return the link with this token hash."""
         return queries.get_link(self._cache.connection, token_hash)
@@ -122,9 +116,8 @@ class SqliteFacts:
     def instance_usage(self, instance_id: str) -> InstanceUsage:
         """Return the references that files and queues have to the node."""
         copies = self._cache.connection.execute(statements.COPIES_ON, (instance_id,)).fetchall()
-        waiting = self._cache.connection.execute(sql.REPLICATIONS_ON, (instance_id, instance_id)).fetchall()
         count = self._cache.connection.execute(COUNT_GARBAGE_ON, (LOCAL_KIND, instance_id)).fetchall()[0][0]
-        return InstanceUsage(bool(copies), bool(waiting), count)
+        return InstanceUsage(bool(copies), count)
 
     def unfinished_import(self) -> str | None:
         """Return the ID of the unfinished import, if there is one."""

@@ -21,7 +21,6 @@ from callfs.metadata.export_format import InodeRecord, Record, batch_records, in
 from callfs.metadata.interfaces import (
     ANY_CREATOR,
     BlobScan,
-    ReplicationBacklog,
     StoredChain,
     StoredFile,
     StoreStatistics,
@@ -38,18 +37,17 @@ from callfs.metadata.sql.rows import (
     instance_from_row,
     link_from_row,
     placement,
-    replication_from_row,
     unpack_id,
 )
 from callfs.metadata.sql.search import search as search_tree
 from callfs.metadata.sql.walk import Entry, walk_all
 from callfs.metadata.sql.walk import walk as walk_tree
 from callfs.metadata.sqlite import statements
-from callfs.metadata.sqlite.additions import has_index
+from callfs.metadata.sqlite.indexes import has_index
 from callfs.metadata.sqlite.rows import REMOVED, ROOT, pack_id, with_inode_id
 from callfs.metadata.sqlite.search import SearchSource
 from callfs.metadata.sqlite.statements import MAX_JOINED_SEGMENTS
-from callfs.model import BlobRef, Garbage, Inode, Instance, Link, Principal, Replication
+from callfs.model import BlobRef, Garbage, Inode, Instance, Link, Principal
 from callfs.permissions import OTHERS_MAY_READ
 
 LINK = sql.LINK
@@ -57,7 +55,6 @@ GARBAGE = """SELECT id, blob_id, size, sha256, kind, instance_id, not_before_at 
     WHERE kind = ? AND instance_id IS ? AND not_before_at <= ? ORDER BY not_before_at, id LIMIT ?"""
 NAMED_BLOBS = statements.NAMED_BLOBS
 CONDEMNED = sql.CONDEMNED
-REPLICATIONS = sql.REPLICATIONS
 
 
 def _by_depth(query: Callable[[int], str]) -> dict[tuple[int, bool], str]:
@@ -448,19 +445,6 @@ def get_by_blob(connection: sqlite3.Connection, blob_id: str) -> Inode | None:
         return inode_by_id(connection, unpack_id(rows[0][0])) if rows else None
 
 
-def replications(connection: sqlite3.Connection, now: int, by: str, limit: int) -> Sequence[Replication]:
-    """Return a page of the replication queue."""
-    return [
-        replication_from_row(with_inode_id(row))
-        for row in connection.execute(REPLICATIONS, (by, now, limit)).fetchall()
-    ]
-
-
-def replication_backlog(connection: sqlite3.Connection) -> Sequence[ReplicationBacklog]:
-    """Return the replication backlog per node."""
-    return [ReplicationBacklog(*row) for row in connection.execute(sql.REPLICATION_BACKLOG).fetchall()]
-
-
 def instances(connection: sqlite3.Connection) -> Sequence[Instance]:
     """Return all nodes that have ever registered."""
     return [instance_from_row(row) for row in connection.execute(sql.INSTANCES).fetchall()]
@@ -478,8 +462,7 @@ def statistics(connection: sqlite3.Connection) -> StoreStatistics:
         size = connection.execute(sql.SUM_OF_SIZES).fetchall()[0][0]
         links = connection.execute(sql.COUNT_LINKS).fetchall()[0][0]
         waiting = count_garbage(connection)
-        queued, repairs = connection.execute(sql.COUNT_REPLICATIONS).fetchall()[0]
-    return StoreStatistics(files, directories - 1, size, links, waiting, queued, repairs)
+    return StoreStatistics(files, directories - 1, size, links, waiting)
 
 
 def is_empty(connection: sqlite3.Connection) -> bool:

@@ -4,9 +4,8 @@ from collections.abc import Sequence
 from typing import Any
 
 from callfs.metadata.sql.rows import inode_values as columns_of_inode
-from callfs.metadata.sql.rows import replication_values as columns_of_replication
 from callfs.metadata.sql.rows import unpack_id
-from callfs.model import REMOVED_INODE_ID, ROOT_INODE_ID, Inode, Replication
+from callfs.model import REMOVED_INODE_ID, ROOT_INODE_ID, Inode
 
 _ID_LENGTH = 32
 
@@ -34,11 +33,5 @@ def inode_values(inode: Inode) -> tuple[Any, ...]:
 
 
 def with_inode_id(row: Sequence[Any]) -> Sequence[Any]:
-    """Unpack the inode ID in the second column of a link or replication row, as ``sql.rows`` expects."""
+    """Unpack the inode ID in the second column of a link row, as ``sql.rows`` expects."""
     return (row[0], unpack_id(row[1]), *row[2:])
-
-
-def replication_values(entry: Replication) -> tuple[Any, ...]:
-    """Return the columns of a replication queue entry."""
-    values = columns_of_replication(entry)
-    return (values[0], pack_id(values[1]), *values[2:])

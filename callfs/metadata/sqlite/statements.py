@@ -1,7 +1,7 @@
 """
 SQLite-specific statements that read and modify inodes and blobs.
 
-A tree is identified by its top inode. A path is resolved from the root down, one segment at a time. An inode's path
+A path is resolved from the root down, one segment at a time. An inode's path
 is found by following its parents up to the root.
 """
 
@@ -121,10 +121,6 @@ PARENT = "SELECT parent_id, name FROM inodes WHERE id = ?"
 BLOBS = f"""SELECT b.blob_id, b.size, b.sha256, p.kind, p.instance_id, b.inode_id FROM blobs b
     JOIN places p ON p.number = b.place WHERE b.blob_id > ? AND b.place <> {ERASURE_PLACE}
     ORDER BY b.blob_id LIMIT ?"""
-ENCRYPTED_SCHEMA = 6
-"""The ``user_version`` of a database in which encryption has been enabled. Its tables are those of format 3."""
-FORMAT_SCHEMAS = {5: 7, 6: 8, 7: 9}
-"""The same for a database that needs a later format, by its number."""
 BLOBS_WITH_CONTENT = f"""SELECT b.blob_id, b.sha256, CASE WHEN length(c.data) = b.size THEN c.data END, b.size,
     b.place FROM blobs b LEFT JOIN contents c ON b.place = {_INLINE_PLACE} AND c.blob_id = b.blob_id
     WHERE b.blob_id > ? AND b.place <> {ERASURE_PLACE} ORDER BY b.blob_id LIMIT ?"""
@@ -174,19 +170,8 @@ INLINE_CONTENTS = f"""SELECT b.blob_id, b.sha256, c.data FROM blobs b LEFT JOIN 
 ADD_CONTENT = "INSERT INTO contents (blob_id, data) VALUES (?, ?)"
 DROP_CONTENT = "DELETE FROM contents WHERE blob_id = ?"
 
-_TREE = """WITH RECURSIVE tree (id, is_directory) AS (
-    SELECT id, is_directory FROM inodes WHERE parent_id = ? AND name > ''
-    UNION ALL SELECT i.id, i.is_directory FROM tree JOIN inodes i ON i.parent_id = tree.id
-    WHERE tree.is_directory)"""
-IN_TREE = "inode_id IN (SELECT id FROM tree)"
-REMOVE_TREE = f"{_TREE} DELETE FROM inodes WHERE id IN (SELECT id FROM tree)"
-"""``CROSS JOIN`` fixes the join order. Otherwise, newer versions of SQLite scan all inodes."""
-"""The first parameter is the length in bytes of the top directory's path, including a trailing slash."""
-
-
 WITHOUT_REMOVED = f"""{removed_trees(_REMOVED)},
     links AS (SELECT * FROM main.links WHERE inode_id NOT IN (SELECT id FROM removed)),
-    replications AS (SELECT * FROM main.replications WHERE inode_id NOT IN (SELECT id FROM removed)),
     garbage AS (SELECT * FROM main.garbage UNION ALL
     SELECT {_MAX_ROWID}, b.blob_id, p.kind, p.instance_id, b.size, b.sha256, 0
     FROM removed CROSS JOIN blobs b ON b.inode_id = removed.id JOIN places p ON p.number = b.place
@@ -198,36 +183,14 @@ It shadows the real tables. Blobs in removed trees appear as garbage that can be
 """
 
 
-def queue_garbage(condition: str) -> str:
-    """
-    Return the statement that queues the blobs of some inodes as garbage.
-
-    The parameters are the local placement kind, the deletion time for local blobs, and the deletion time for all
-    others. Shards always use the second time.
-
-    Inline data never becomes garbage. Use :func:`drop_contents` for it.
-
-    :param condition: an SQL condition on ``inode_id``.
-    """
-    return f"""INSERT INTO garbage (blob_id, kind, instance_id, size, sha256, not_before_at)
-    SELECT blob_id, p.kind, p.instance_id, size, sha256, CASE WHEN p.kind = ? AND role >= 0 THEN ? ELSE ? END
-    FROM blobs JOIN places p ON p.number = place WHERE {condition} AND place NOT IN {_INLINE_DATA_PLACES}
-    ORDER BY blob_id"""
-
-
 def drop_contents(condition: str) -> str:
     """
     Return the statement that deletes the inline data of some inodes. Run it before deleting their blob rows.
 
-    :param condition: see :func:`queue_garbage`.
+    :param condition: an SQL condition on ``inode_id``.
     """
     return f"""DELETE FROM contents
     WHERE blob_id IN (SELECT blob_id FROM blobs WHERE {condition} AND place IN {_INLINE_DATA_PLACES})"""
-
-
-def in_tree(statement: str) -> str:
-    """Define the tree for a statement that uses :data:`IN_TREE`. The top inode's ID becomes the first parameter."""
-    return f"{_TREE} {statement}"
 
 
 def invariants() -> tuple[tuple[str, str], ...]:

@@ -4,7 +4,6 @@ import dataclasses
 import os
 import sqlite3
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -24,7 +23,6 @@ from callfs.metadata.reads import StoreReads, after_hidden
 from callfs.metadata.records import Row
 from callfs.metadata.search import Found, Search
 from callfs.metadata.sqlite import queries, statements
-from callfs.metadata.sqlite.activation import activate, is_activated
 from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.metadata.sqlite.disk import READ_ONLY_MESSAGE, DatabaseDisk, free_page_bytes, has_free_pages
 from callfs.metadata.sqlite.file_lock import FileLock
@@ -58,7 +56,7 @@ class SqliteStore(StoreReads):
         can replay the commits lost in a power failure.
     :param observer: receives metrics on commits and errors.
     :param failpoint: called on the writer thread with the name of each commit step: ``metadata.before_commit`` and
-        ``metadata.after_commit``. An upgrade also calls it with ``metadata.activating``.
+        ``metadata.after_commit``. An upgrade also calls it with ``metadata.upgrading``.
     :ivar opened: the device and inode number of the database file.
     """
 
@@ -186,22 +184,19 @@ class SqliteStore(StoreReads):
                 return write_connection
 
     def _open_database(self, importing: bool, expected_id: str | None) -> sqlite3.Connection | None:
-        self._file.prepare(self._token_bytes, expected_id)
+        self._file.prepare(self._token_bytes, expected_id, failpoint=self._failpoint)
         self.opened = self._identify_file()
         self._map("")
         connection = self._file.reader(may_wait=True)
         try:
             self.store_id = connection.execute("SELECT id FROM store").fetchall()[0][0]
             self.was_empty = queries.is_empty(connection)
-            is_current = is_activated(connection)
             if not importing and queries.unfinished_import(connection) is not None:
                 raise UnfinishedImport
         finally:
             connection.close()
         if self._file.read_only:
             return None
-        if not is_current:
-            self._activate()
         return self._file.writer(_WRITER_BUSY_SECONDS)
 
     def _identify_file(self) -> tuple[int, int] | None:
@@ -210,15 +205,6 @@ class SqliteStore(StoreReads):
         except OSError:
             return None
         return status.st_dev, status.st_ino
-
-    def _activate(self) -> None:
-        with closing(self._file.writer(self._op_timeout_seconds)) as connection:
-            connection.execute("BEGIN IMMEDIATE")
-            activate(connection)
-            connection.execute("UPDATE store SET settled = settled + 1")
-            if not self.was_empty:
-                self._failpoint("metadata.activating")
-            connection.execute("COMMIT")
 
     @returns_deferred
     async def close(self) -> None:

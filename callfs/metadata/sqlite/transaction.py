@@ -16,10 +16,10 @@ from callfs.metadata.commands import (
     Condemned,
     DropGarbage,
     ForgetCondemned,
-    PostponeReplication,
     Purged,
     PurgeLinks,
 )
+from callfs.metadata.decisions.effects import Effect
 from callfs.metadata.decisions.table import DECISIONS
 from callfs.metadata.sql import statements as sql
 from callfs.metadata.sql.rows import unpack_id
@@ -39,7 +39,6 @@ _MAX_DEPTH = paths.MAX_PATH_BYTES // 2
 _MAX_KEPT_ENTRIES = 512
 _CLEAR_INODE = (
     sql.delete_links(sql.OF_INODE),
-    sql.delete_replications(sql.OF_INODE),
     statements.drop_contents(sql.OF_INODE),
     sql.delete_blobs(sql.OF_INODE),
     sql.REMOVE_INODE,
@@ -61,7 +60,7 @@ class Transaction:
 
     def __init__(self, connection: sqlite3.Connection) -> None:
         self._cache = TransactionCache(connection)
-        self._facts = SqliteFacts(self._cache)
+        self.facts = SqliteFacts(self._cache)
         self._applied = 0
 
     @property
@@ -93,10 +92,14 @@ class Transaction:
         handler = _MAINTENANCE_HANDLERS.get(kind)
         if handler is not None:
             return handler(self._cache, command)
-        decision = DECISIONS[kind](command, self._facts)
-        for effect in decision.effects:
-            EFFECTS[type(effect)](self._cache, effect)
+        decision = DECISIONS[kind](command, self.facts)
+        self.write(decision.effects)
         return decision.result
+
+    def write(self, effects: Iterable[Effect]) -> None:
+        """Apply effects that were decided on :attr:`facts`."""
+        for effect in effects:
+            EFFECTS[type(effect)](self._cache, effect)
 
     def permission_error(self, command: Command[Any]) -> PermissionDenied | None:
         """
@@ -106,7 +109,7 @@ class Transaction:
         """
         try:
             if type(command) not in _MAINTENANCE_HANDLERS:
-                DECISIONS[type(command)](command, self._facts)
+                DECISIONS[type(command)](command, self.facts)
         except Exception as error:
             return error if isinstance(error, PermissionDenied) else None
         return None
@@ -189,11 +192,6 @@ def _forget_condemned(cache: TransactionCache, command: ForgetCondemned) -> Purg
     return Purged(cursor.rowcount)
 
 
-def _postpone(cache: TransactionCache, command: PostponeReplication) -> Purged:
-    values = (command.due_at, command.by, command.blob_id)
-    return Purged(cache.connection.execute(sql.POSTPONE, values).rowcount)
-
-
 def _clear_import(cache: TransactionCache, command: ClearImport) -> Purged:
     if queries.unfinished_import(cache.connection) != command.import_id:
         return Purged(0)
@@ -216,7 +214,6 @@ _MAINTENANCE_HANDLERS = frozendict[type[Command[Any]], Callable[[TransactionCach
         DropGarbage: _drop_garbage,
         Condemn: _condemn,
         ForgetCondemned: _forget_condemned,
-        PostponeReplication: _postpone,
         ClearImport: _clear_import,
     }
 )

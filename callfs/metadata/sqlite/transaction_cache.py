@@ -126,8 +126,7 @@ MAX_CACHED_PATHS = 20_000
 """The maximum number of cached paths. A transaction clears its cache beyond this, which bounds its memory."""
 
 UPDATE_TOUCHED = "UPDATE inodes SET mtime = ?, ctime = ?, generation = ? WHERE id = ?"
-NON_EMPTY_TABLES = """SELECT EXISTS (SELECT 1 FROM links), EXISTS (SELECT 1 FROM replications),
-    EXISTS (SELECT 1 FROM condemned)"""
+NON_EMPTY_TABLES = "SELECT EXISTS (SELECT 1 FROM links), EXISTS (SELECT 1 FROM condemned)"
 
 _NEWEST_CHANGE = (*prefix_range(CHANGES.prefix), 1)
 
@@ -143,13 +142,11 @@ class NonEmptyTables:
     Flags for the auxiliary tables that may have rows. These tables are usually empty.
 
     :ivar links: whether there may be links.
-    :ivar replications: whether the replication queue may have entries.
     :ivar condemned: whether there may be condemned blobs.
     """
 
-    def __init__(self, links: int, replications: int, condemned: int) -> None:
+    def __init__(self, links: int, condemned: int) -> None:
         self.links = bool(links)
-        self.replications = bool(replications)
         self.condemned = bool(condemned)
 
 

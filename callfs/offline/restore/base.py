@@ -175,7 +175,10 @@ class Restore:
         if has_blobs or self._has_bucket or self._inventory.in_s3 or len(self._inventory.instances) > 1:
             records = with_hold(records, self._environment.now(), self._config.backend.localfs_root_path)
         await new.fill(records, self._inventory.reader.counts.all)
-        await new.finish(self._manifest.store_id)
+        # The commands request copies in the original locations.
+        await new.finish(
+            self._manifest.store_id, self._inventory.reader.commands if self._placement is None else ()
+        )
         self.encryption = await confirm_store(self._keys, self._store)
         self.has_imported = True
         self._report_metadata()

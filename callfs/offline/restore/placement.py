@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from callfs.ids import key_number, with_key_number
 from callfs.metadata.decisions.instances import DRAINING
-from callfs.metadata.export_format import GarbageRecord, InodeRecord, InstanceRecord, Record, ReplicationRecord
+from callfs.metadata.export_format import GarbageRecord, InodeRecord, InstanceRecord, Record
 from callfs.metadata.storage.stored import S3, Goal, Stored, damaged_ids, stored_of, with_stored, written_at
 from callfs.metadata.storage.topology import Topology, topology_of, with_topology
 from callfs.metadata.system_attributes import TOPOLOGY, with_attribute
@@ -51,7 +51,7 @@ class NewPlacement:
             elif isinstance(record, GarbageRecord):
                 if self._exists(record.blob.placement):
                     yield record
-            elif not isinstance(record, InstanceRecord | ReplicationRecord):
+            elif not isinstance(record, InstanceRecord):
                 yield record
         yield from (InstanceRecord(instance=each) for each in self.nodes)
 

@@ -34,8 +34,9 @@ from callfs.metadata.raft.codec import decode_command
 from callfs.metadata.raft.execute import METADATA as METADATA_PREFIX
 from callfs.metadata.raft.state_files import STATE_DIRECTORY, current_state
 from callfs.metadata.records import SetRecord
-from callfs.metadata.sqlite import additions, queries
+from callfs.metadata.sqlite import queries
 from callfs.metadata.sqlite.database_file import DatabaseFile
+from callfs.migrations.sqlite.salvage import can_export
 from callfs.offline.generation import name_for
 from callfs.offline.salvage.remains import Remains, is_exported
 from callfs.raft.membership import Membership
@@ -84,7 +85,7 @@ class Original:
             with closing(file.reader(may_wait=True)) as connection:
                 if queries.verify(connection):
                     return None
-                if not additions.lacks_records(connection):
+                if can_export(connection):
                     queries.export(connection, lambda _records: None)
                 return str(connection.execute("SELECT id FROM store").fetchall()[0][0])
         except sqlite3.Error, StoreUnusable, ValueError, LookupError, TypeError, msgspec.DecodeError:

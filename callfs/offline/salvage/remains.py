@@ -3,6 +3,7 @@
 import sqlite3
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, nullcontext
+from functools import partial
 from pathlib import Path
 from typing import Any, Literal
 
@@ -12,8 +13,8 @@ from callfs.fs.changes.epochs import EPOCH_KEYS
 from callfs.metadata.export_format import InodeRecord, TableRecord
 from callfs.metadata.raft.state_files import state_schema
 from callfs.metadata.records import EXPORTED_RANGES
-from callfs.metadata.sqlite.activation import FORMAT_2
 from callfs.metadata.sqlite.database_file import schema
+from callfs.migrations.sqlite.salvage import likely_roots, may_be_older, refusal
 from callfs.model import Inode, Instance
 from callfs.offline.backup.verify import check_origin
 from callfs.offline.catalog import Inventory, is_damaged_inline
@@ -58,12 +59,14 @@ class Remains:
 
     :ivar incomplete: the tables that may have lost rows.
     :ivar doubt: why the rows may be outdated, so that they must not give anybody access.
+    :ivar needs_conversion: whether the rows may not have the current format.
     :ivar backup_nodes: the nodes according to the backup.
     """
 
     def __init__(self) -> None:
         self.incomplete = set(_TABLES)
         self.doubt = ""
+        self.needs_conversion = False
         self.backup_nodes: Sequence[Instance] = ()
         self._database = scratch_database(
             """
@@ -78,24 +81,25 @@ class Remains:
         """
         Read all readable rows of a database and its write-ahead log.
 
-        :raises CommandFailed: the database has another schema than this version's.
+        :raises CommandFailed: the database has a format that cannot be salvaged.
         """
         log = path.with_name(f"{path.name}-wal")
         if first_lost_frame(path) is not None:
             self.doubt = "the write-ahead log is damaged, and the latest changes are lost"
         with open(path, "rb") as file, open(log, "rb") if exists(log) else nullcontext() as log_file:
             pages = PageReader(file, log_file)
-            if pages.version is not None and pages.version < FORMAT_2:
-                raise CommandFailed(f"{path} is not a database of CallFS 0.2.0 or later. Nothing was changed")
+            if (reason := refusal(pages.version)) is not None:
+                raise CommandFailed(f"{path} {reason}. Nothing was changed")
+            self.needs_conversion = may_be_older(pages.version)
             listed = list(pages.tree(1))
             roots = {row[1]: row[3] for row in listed if row and len(row) == 5 and isinstance(row[3], int)}
             if None in listed:
-                roots = _usual_roots() | roots
+                roots = likely_roots(_usual_roots(), partial(_may_hold_records, PageReader(file, log_file))) | roots
             self.incomplete = {
                 name for name in _TABLES if name in roots and not self._read_table(name, pages.tree(roots[name]))
             } | (_TABLES.keys() - roots.keys())
             if "records" not in roots:
-                self.incomplete.remove("records")  # format 2 has no such table
+                self.incomplete.remove("records")  # the database never had this table
             self._read_strays(pages, pages.skip_free_pages())
             if pages.has_read_free_pages:
                 self.doubt = "a table leads to free pages, so some rows may have been deleted or changed"
@@ -132,7 +136,7 @@ class Remains:
         """Add a row unless its key is taken, and return whether it fits the table."""
         types, key = _TABLES[name]
         if name == "links" and len(row) == len(types) - 1:
-            row = (*row, None)  # it predates the last column
+            row = (*row, None)  # SQLite omits a column that was added after the row
         if len(row) != len(types) or not all(map(isinstance, row, types, strict=True)):
             return False
         if name != "records" or is_exported(row[0], row[0]):
@@ -206,6 +210,11 @@ def keep_scratch_beside(metadata_path: Path) -> None:
 def is_exported(first: str, last: str) -> bool:
     """Return whether an export would have any of the records from one key to another."""
     return any(start <= last and first < end for start, end in EXPORTED_RANGES)
+
+
+def _may_hold_records(pages: PageReader, root: int) -> bool:
+    first = next(pages.tree(root), ())
+    return first is None or tuple(map(type, first)) == _TABLES["records"][0]
 
 
 def _usual_roots() -> dict[str, int]:

@@ -14,6 +14,7 @@ from callfs.ids import new_store_id
 from callfs.metadata.export_format import InstanceRecord, Record
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.sql.rows import instance_from_row
+from callfs.migrations.exports import converted
 from callfs.offline.choice import select_backup
 from callfs.offline.generation import read_identity, read_manifest
 from callfs.offline.keys import confirm_backup, read_encryption, warn_of_plaintext
@@ -167,6 +168,8 @@ class Salvage:
             {each.id: InstanceRecord(instance=each) for each in nodes}.values(),
             salvaged_records(remains, tree, self._lose),
         )
+        if remains.needs_conversion:
+            records = converted(records)
         if not keeps_writers:  # a rebuilt store has a new ID
             records = continuing(records, remains)
         await new.fill(with_hold(records, now, self._own.root.path))

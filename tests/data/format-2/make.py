@@ -63,7 +63,7 @@ from callfs.raft.types import HardState, Write
 from callfs.redis.access import RedisAccess
 from callfs.web.resources import links as link_resource
 from tests.support import tus
-from tests.support.commands import TO_S3, Commands
+from tests.support.commands import Commands
 from tests.support.daemon import Daemon, callfs
 from tests.support.postgres import binaries, running
 from tests.support.redis import RedisServer
@@ -161,7 +161,7 @@ async def later_commands(store, after):
     with_token = msgspec.structs.replace(make.remove("/").preconditions, lock_tokens=(stale.token,))
     return [
         make.relocate(replicated, msgspec.structs.replace(replicated.blob, replicas=(replica,))),
-        make.relocate(queued, queued.blob, replicate=TO_S3),
+        make.relocate(queued, queued.blob),
         PostponeReplication(at=make.tick(), blob_id=queued.blob.id, due_at=FAR_FUTURE),
         RegisterInstance(at=make.tick(), instance_id="node-2", root_id="2" * 32, api_endpoint="http://127.0.0.1:1"),
         MarkDraining(at=make.tick(), instance_id="node-2", draining=True),

@@ -1,5 +1,7 @@
 """Opens PostgreSQL stores for trial's test cases."""
 
+import secrets
+import time
 from collections.abc import Callable
 from itertools import count
 from typing import Any
@@ -8,12 +10,20 @@ import pytest
 from twisted.internet import reactor
 
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.metadata.postgres import opening
+from callfs.metadata.postgres.connection import Connection
 from callfs.metadata.postgres.store import PostgresStore
+from callfs.migrations.stores.takeover import Takeover
 from tests.support.commands import Commands
 from tests.support.postgres import PostgresServer, shared_server
 from tests.support.rewinds import postgres_checkpoint
 
 _seeds = count(1000)
+
+
+def prepare(connection: Connection) -> opening.Opened:
+    """Create or upgrade the tables, on a connection whose session is prepared."""
+    return opening.prepare(connection, secrets.token_bytes, Takeover(time.monotonic, None))
 
 
 @pytest.mark.postgres

@@ -39,7 +39,7 @@ NO_ROOM = """
     CREATE FUNCTION no_room() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
         RAISE EXCEPTION 'could not extend file: No space left on device' USING ERRCODE = 'disk_full';
     END $$;
-    CREATE TRIGGER no_room BEFORE INSERT ON callfs_blobs EXECUTE FUNCTION no_room();
+    CREATE TRIGGER no_room BEFORE INSERT ON callfs_fs_blobs EXECUTE FUNCTION no_room();
 """
 
 
@@ -216,7 +216,7 @@ class LostAnswerTests(Harried, TestCase):
                 connection.execute(statements)
 
         def stand_still() -> None:
-            run("UPDATE clock_shift SET by = '1 hour'" + ("; DELETE FROM callfs_outcomes" if forgotten else ""))
+            run("UPDATE clock_shift SET by = '1 hour'" + ("; DELETE FROM callfs_fs_outcomes" if forgotten else ""))
             raise psycopg.OperationalError("the connection was lost")
 
         run(CLOCK)
@@ -425,13 +425,13 @@ class RefusingTests(Harried, TestCase):
             await failure(self.store.apply(self.make.create("/during")), InsufficientStorage)
             assert "53100" in self.observer.errors
             assert [inode.path for inode in await self.store.walk("/")] == ["/before"]
-            operator.execute("DROP TRIGGER no_room ON callfs_blobs")
+            operator.execute("DROP TRIGGER no_room ON callfs_fs_blobs")
         assert (await self.store.apply(self.make.create("/after"))).created
 
     async def test_a_lock_that_is_held(self) -> None:
         """What another session locks is waited for within the time limit; reads pass by."""
         with self.server().connect(self.dsn) as other:
-            other.execute("BEGIN; LOCK TABLE callfs_tree IN EXCLUSIVE MODE")
+            other.execute("BEGIN; LOCK TABLE callfs_fs_tree IN EXCLUSIVE MODE")
             commands = [self.store.apply(self.make.create(f"/{number}")) for number in range(10)]
             assert await self.store.get("/") is not None
             results = await DeferredList(commands, consumeErrors=True)
@@ -473,7 +473,7 @@ class LimitTests(Harried, TestCase):
     async def test_a_cancelled_command_is_withdrawn(self) -> None:
         """Cancelled while another is in its way, it is never applied."""
         with self.server().connect(self.dsn) as other:
-            other.execute("BEGIN; LOCK TABLE callfs_tree IN EXCLUSIVE MODE")
+            other.execute("BEGIN; LOCK TABLE callfs_fs_tree IN EXCLUSIVE MODE")
             first = self.store.apply(self.make.create("/f"))
             second: Deferred[Any] = self.store.apply(self.make.put("/f"))
             second.cancel()
@@ -487,7 +487,7 @@ class LimitTests(Harried, TestCase):
         import_id = self.make.token_bytes(16).hex()
         await self.store.apply(BeginImport(at=self.make.tick(), import_id=import_id))
         with self.server().connect(self.dsn) as other:
-            other.execute("BEGIN; LOCK TABLE callfs_tree IN ACCESS EXCLUSIVE MODE")
+            other.execute("BEGIN; LOCK TABLE callfs_fs_tree IN ACCESS EXCLUSIVE MODE")
             finish = FinishImport(at=self.make.tick(), import_id=import_id, store_id="5" * 32)
             finished = self.store.apply(finish)
             await deferLater(reactor, TIMEOUT + SLACK)
@@ -509,7 +509,7 @@ class LimitTests(Harried, TestCase):
     async def test_closing_cuts_reads_short(self) -> None:
         """A check of everything that would wait for long ends with the store."""
         with self.server().connect(self.dsn) as other:
-            other.execute("BEGIN; LOCK TABLE callfs_tree IN ACCESS EXCLUSIVE MODE")
+            other.execute("BEGIN; LOCK TABLE callfs_fs_tree IN ACCESS EXCLUSIVE MODE")
             checked = self.store.verify()
             await deferLater(reactor, 0.1)
             await self.store.close()

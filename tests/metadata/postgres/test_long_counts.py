@@ -38,6 +38,3 @@ class TestLongCounts(PostgresBinding, TestCase):
 
     async def test_records(self):
         await self.check_during("count_records", "a", "b")
-
-    async def test_replications(self):
-        await self.check_during("replication_backlog")

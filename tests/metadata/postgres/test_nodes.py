@@ -7,11 +7,11 @@ from twisted.internet.defer import DeferredList, gatherResults
 from twisted.trial.unittest import TestCase
 
 from callfs.errors import CallFSError, Conflict, InternalError, LinkUsed, MetadataUnavailable, OutcomeUnknown
-from callfs.metadata.commands import Command, Condemn, ForgetInstance, PostponeReplication, Relocated, Written
+from callfs.metadata.commands import Command, Condemn, ForgetInstance, Relocated, Written
 from callfs.metadata.postgres.store import PostgresStore
 from callfs.model import LocalPlacement, Preconditions, S3Placement
 from tests.metadata.postgres.binding import PostgresBinding
-from tests.support.commands import ADMIN, TO_S3, Commands
+from tests.support.commands import ADMIN, Commands
 
 NODES = 3
 
@@ -140,31 +140,25 @@ class NodesTests(PostgresBinding, TestCase):
 
     async def test_one_of_sixty_relocates(self) -> None:
         """Compare-and-set holds between nodes for copies, too."""
-        inode = (await self.nodes[0].apply(self.make.create("/f", replicate=TO_S3))).inode
+        inode = (await self.nodes[0].apply(self.make.create("/f"))).inode
         copies = [self.make.copy_of(inode.blob, S3Placement()) for _ in range(60)]
-        outcomes = await self.outcomes([self.make.relocate(inode, copy, replicate=TO_S3) for copy in copies])
+        outcomes = await self.outcomes([self.make.relocate(inode, copy) for copy in copies])
         (winner,) = [each for each in outcomes if isinstance(each, Relocated)]
         assert sum(isinstance(each, Conflict) for each in outcomes) == 59
         assert await self.nodes[1].get("/f") == winner.inode
         assert await self.nodes[2].named_blobs([copy.id for copy in copies]) == {winner.inode.blob.id}
-        (entry,) = await self.nodes[0].replications(2**62, "node-1")
-        assert entry.blob_id == winner.inode.blob.id
         await self.sound()
 
     async def test_relocations_against_everything(self) -> None:
         """Files that are relocated while others write, move and remove them are as some order leaves them."""
         for number in range(8):
-            inodes = [
-                (await self.nodes[0].apply(self.make.create(f"/{number}/{n}", replicate=TO_S3))).inode
-                for n in range(8)
-            ]
+            inodes = [(await self.nodes[0].apply(self.make.create(f"/{number}/{n}"))).inode for n in range(8)]
             commands: list[Command[Any]] = []
             for n, inode in enumerate(inodes):
                 commands += [
-                    self.make.relocate(inode, self.make.copy_of(inode.blob, S3Placement()), replicate=TO_S3),
-                    self.make.put(f"/{number}/{n}", replicate=TO_S3),
                     self.make.relocate(inode, self.make.copy_of(inode.blob, S3Placement())),
-                    PostponeReplication(at=1, blob_id=inode.blob.id, due_at=2, by="node-2"),
+                    self.make.put(f"/{number}/{n}"),
+                    self.make.relocate(inode, self.make.copy_of(inode.blob, S3Placement())),
                 ]
             commands.insert(3 + number, self.make.move(f"/{number}", f"/moved-{number}"))
             commands.insert(14 + number, self.make.remove(f"/moved-{number}", recursive=number % 2 == 0))
@@ -185,18 +179,15 @@ class NodesTests(PostgresBinding, TestCase):
         await self.sound()
 
     async def test_a_node_is_forgotten_or_used(self) -> None:
-        """No entry is handed to a node, and no file put on it, while it is being forgotten."""
+        """No file is put on a node while it is being forgotten."""
         for number in range(20):
             blob = self.make.blob(3, LocalPlacement("node-9"))
-            created = self.make.create(f"/{number}", replicate=TO_S3)
-            await self.nodes[0].apply(created)
             commands: list[Command[Any]] = [
                 ForgetInstance(at=self.make.tick(), instance_id="node-9"),
-                PostponeReplication(at=1, blob_id=created.blob.id, due_at=2, by="node-9"),
                 self.make.create(f"/on-{number}", blob=blob),
             ]
-            await self.outcomes(commands[number % 3 :] + commands[: number % 3])
-            await self.outcomes([self.make.remove(f"/{number}"), self.make.remove(f"/on-{number}")])
+            await self.outcomes(commands[number % 2 :] + commands[: number % 2])
+            await self.outcomes([self.make.remove(f"/on-{number}")])
             assert (await self.nodes[1].apply(ForgetInstance(at=1, instance_id="node-9"))).count == 1
             await self.sound()
 

@@ -1,9 +1,7 @@
 """Opening the PostgreSQL store: made, recognised, upgraded, refused."""
 
-import secrets
 from typing import Any
 
-import psycopg
 import pytest
 from twisted.internet import reactor
 from twisted.internet.defer import gatherResults
@@ -11,18 +9,18 @@ from twisted.internet.task import Clock, deferLater
 from twisted.trial.unittest import TestCase
 
 from callfs.errors import MetadataUnavailable
+from callfs.formats import FORMAT
 from callfs.metadata.interfaces import StoreUnusable, WrongStore
-from callfs.metadata.postgres.migrations import migrations, prepare
+from callfs.migrations.postgres.upgrade import script
 from callfs.model import S3Placement
 from tests.contract.metadata_base import failure
 from tests.metadata.postgres.binding import PostgresBinding
-from tests.support.commands import TO_S3, Commands
-from tests.support.postgres import shared_server
+from tests.support.commands import Commands
+from tests.support.stored import FORMAT_1, load_postgres
 
 pytestmark = pytest.mark.postgres
 
 APPLIED_AT = "applied_at timestamptz DEFAULT now()"
-FIRST_WITH_A_TREE = 5
 OLD_FILE = """
 INSERT INTO store (id) VALUES ('0123');
 INSERT INTO inodes (id, path, parent_id, name, depth, type, mode, owner, mtime, ctime, created_at, generation,
@@ -32,6 +30,17 @@ INSERT INTO blobs (inode_id, role, blob_id, kind, instance_id, size, sha256)
 VALUES (repeat('a', 32), 0, 'b', 'localfs', 'node-1', 3, '0');
 """
 """What every version can hold."""
+TABLES = "relnamespace = current_schema()::regnamespace AND relkind = 'r'"
+DEFINITIONS = (
+    f"""SELECT relname, reloptions, attnum, attname, atttypid, attcollation, attnotnull, attstorage, attidentity,
+    pg_get_expr(adbin, adrelid) FROM pg_class c JOIN pg_attribute ON attrelid = c.oid
+    LEFT JOIN pg_attrdef ON adrelid = c.oid AND adnum = attnum WHERE {TABLES}""",
+    # The server derives the names of the other indexes from the name that the table had at the time.
+    f"""SELECT regexp_replace(pg_get_indexdef(indexrelid, 0, true), '\\w+_pkey', '')
+    FROM pg_class c JOIN pg_index ON indrelid = c.oid WHERE {TABLES}""",
+    f"""SELECT relname, pg_get_constraintdef(k.oid)
+    FROM pg_class c JOIN pg_constraint k ON conrelid = c.oid WHERE {TABLES}""",
+)
 
 
 class OpenTests(PostgresBinding, TestCase):
@@ -85,26 +94,35 @@ class OpenTests(PostgresBinding, TestCase):
         with self.server().connect(self.dsn) as connection:
             connection.execute("INSERT INTO callfs_migrations (number) VALUES (99)")
         refusal = await failure(self.postgres_store(str(self.dsn)).open(), StoreUnusable)
-        assert "has schema 99, created by a newer CallFS" in str(refusal)
+        assert "has format 99, written by a newer CallFS" in str(refusal)
 
     async def test_an_older_store_is_used(self) -> None:
         """The tables of each released version, with a file in them, become those of this one, and go on."""
-        for version in range(1, FIRST_WITH_A_TREE):
+        for version in range(1, FORMAT):
             dsn, make = self.server().new_schema(), Commands()
             with self.server().connect(dsn) as connection:
                 connection.execute(f"CREATE TABLE callfs_migrations (number integer PRIMARY KEY, {APPLIED_AT})")
-                for number, script in migrations()[:version]:
-                    connection.execute(script)
+                for number in range(1, version + 1):
+                    connection.execute(script(number) + (OLD_FILE if number == 1 else ""))
                     connection.execute("INSERT INTO callfs_migrations (number) VALUES (%s)", (number,))
-                connection.execute(OLD_FILE)
             store = await self.opened(str(dsn))
+            assert store.store_id == "0123"
             inode = await store.get("/f")
             assert inode is not None
             assert inode.blob is not None
             assert await store.verify() == []
             assert await store.list_blobs(instance_id="node-1") == [(inode.blob, "/f")]
-            await store.apply(make.relocate(inode, make.copy_of(inode.blob, S3Placement()), replicate=TO_S3))
-            assert len(await store.replications(make.now, "node-1")) == 1
+            await store.apply(make.relocate(inode, make.copy_of(inode.blob, S3Placement())))
+
+    async def test_an_upgraded_store_has_the_tables_of_a_new_one(self) -> None:
+        await self.opened(self.dsn)
+        await self.opened(upgraded := load_postgres(self.server(), FORMAT_1))
+        found = []
+        for dsn in (self.dsn, upgraded):
+            with self.server().connect(dsn) as connection:
+                found.append([sorted(connection.execute(query).fetchall()) for query in DEFINITIONS])
+        assert all(found[0])
+        assert found[0] == found[1]
 
     async def test_no_store_where_one_is_expected(self) -> None:
         """A node that has files, and a tool that only looks, make no tables."""
@@ -119,12 +137,12 @@ class OpenTests(PostgresBinding, TestCase):
         """Not for a node whose files belong to another store, nor for a tool that only looks."""
         with self.server().connect(self.dsn) as connection:
             connection.execute(f"CREATE TABLE callfs_migrations (number integer PRIMARY KEY, {APPLIED_AT})")
-            connection.execute(migrations()[0][1])
+            connection.execute(script(1))
             connection.execute("INSERT INTO callfs_migrations (number) VALUES (1)")
             connection.execute("INSERT INTO store (id) VALUES ('0123')")
             await failure(self.postgres_store(str(self.dsn)).open(expected_id="5" * 32), WrongStore)
             refusal = await failure(self.postgres_store(str(self.dsn), read_only=True).open(), StoreUnusable)
-            assert "older schema 1" in str(refusal)
+            assert "an older format: start the daemon once" in str(refusal)
             assert connection.execute("SELECT number FROM callfs_migrations").fetchall() == [(1,)]
 
     async def test_tables_of_another_program_are_left_alone(self) -> None:
@@ -164,45 +182,12 @@ class OpenTests(PostgresBinding, TestCase):
         make = Commands()
         await store.apply(make.create("/old"))
         with self.server().connect(self.dsn) as connection:
-            connection.execute("UPDATE callfs_outcomes SET at = now() - interval '61 minutes'")
+            connection.execute("UPDATE callfs_fs_outcomes SET at = now() - interval '61 minutes'")
             await store.apply(make.create("/new"))
             clock.advance(300)
             for _ in range(500):
-                if connection.execute("SELECT count(*) FROM callfs_outcomes").fetchone() == (1,):
+                if connection.execute("SELECT count(*) FROM callfs_fs_outcomes").fetchone() == (1,):
                     break
                 await deferLater(reactor, 0.01)
             else:
                 pytest.fail("the old id is still there")
-
-
-def test_an_older_schema_is_upgraded() -> None:
-    """What is there stays; the steps that are missing are done, once, whole or not at all."""
-    known = list(migrations())
-    latest = known[-1][0]
-    colour = (latest + 1, "ALTER TABLE callfs_tree ADD COLUMN colour text DEFAULT 'grey'")
-    broken = (latest + 1, "ALTER TABLE callfs_tree ADD COLUMN colour text; SELECT nonsense")
-    with psycopg.connect(shared_server().new_schema(), autocommit=True) as connection:
-        first = prepare(connection, secrets.token_bytes, known)
-        with pytest.raises(psycopg.Error):
-            prepare(connection, secrets.token_bytes, [*known, broken])
-        for _ in range(2):
-            assert prepare(connection, secrets.token_bytes, [*known, colour]) == first
-        numbers = connection.execute("SELECT number FROM callfs_migrations ORDER BY number").fetchall()
-        assert numbers == [(number,) for number, _ in [*known, colour]]
-        assert connection.execute("SELECT name, colour FROM callfs_tree").fetchall() == [("", "grey")] * 2
-
-
-def test_every_version_there_was_is_upgraded() -> None:
-    """Tables of each older version become those of this one, and the store stays the same."""
-    known = list(migrations())
-    for count in range(1, len(known) + 1):
-        with psycopg.connect(shared_server().new_schema(), autocommit=True) as connection:
-            connection.execute(
-                "CREATE TABLE callfs_migrations (number integer PRIMARY KEY, applied_at timestamptz DEFAULT now())"
-            )
-            for number, script in known[:count]:
-                connection.execute(script)
-                if number == 1:
-                    connection.execute("INSERT INTO store (id) VALUES ('0123')")
-                connection.execute("INSERT INTO callfs_migrations (number) VALUES (%s)", (number,))
-            assert prepare(connection, secrets.token_bytes, known).store_id == "0123"

@@ -1,7 +1,6 @@
 """The plans of PostgreSQL's queries: everything that a request asks is a step or a range of an index."""
 
 import re
-import secrets
 from collections.abc import Iterator
 from typing import Any
 
@@ -9,9 +8,9 @@ import psycopg
 import pytest
 
 from callfs.metadata.postgres import effects, export, facts, feed, indexes, lookup, queries, transaction, tree
-from callfs.metadata.postgres.migrations import migrations, prepare
 from callfs.metadata.postgres.pool import prepare_session
 from callfs.metadata.selections import Selection
+from tests.metadata.postgres.binding import prepare
 from tests.support.postgres import shared_server
 
 pytestmark = pytest.mark.postgres
@@ -44,8 +43,6 @@ REQUESTS = {
     "all blobs": (queries.BLOBS, "'a', 100"),
     "blobs on a node": (queries.BLOBS_ON, "'a', 'b', 100"),
     "anything on a node": (facts.COPIES_ON, "'a'"),
-    "replications": (queries.REPLICATIONS, "'a', 1, 100"),
-    "a postponed replication": (transaction.POSTPONE, "1, NULL, 'a'"),
     "anything in a directory": (facts.ANY_CHILD, FOLDER),
     "foreign entries": (facts.FOREIGN_ENTRIES, f"{FOLDER}, 'alice'"),
     "condemned or not": (facts.ANY_CONDEMNED, "ARRAY['a']"),
@@ -57,11 +54,10 @@ REQUESTS = {
     "records": (feed.RECORDS, "'a', 'b', 100"),
     "last records": (feed.LAST_RECORDS, "'a', 'b', 100"),
     "links of an inode": (facts.LOCKED_LINKS_OF, FOLDER),
-    "foreign key": ("SELECT 1 FROM ONLY callfs_tree x WHERE %s = parent_id FOR KEY SHARE OF x", FOLDER),
+    "foreign key": ("SELECT 1 FROM ONLY callfs_fs_tree x WHERE %s = parent_id FOR KEY SHARE OF x", FOLDER),
     "garbage of some inodes": (effects.QUEUE_GARBAGE, f"'localfs', 1, 1, ARRAY[{FOLDER}]::uuid[]"),
     "links of some inodes": (effects.UNLINK, f"ARRAY[{FOLDER}]::uuid[]"),
-    "blobs of some inodes": (effects.DETACH_BLOBS[1], f"ARRAY[{FOLDER}]::uuid[]"),
-    "end of a replication": (effects.DETACH_BLOBS[0], f"ARRAY[{FOLDER}]::uuid[]"),
+    "blobs of some inodes": (effects.DETACH_BLOBS, f"ARRAY[{FOLDER}]::uuid[]"),
 }
 PAGES = (
     "entries with their path",
@@ -72,7 +68,6 @@ PAGES = (
     "condemned",
     "all blobs",
     "blobs on a node",
-    "replications",
     "records",
     "last records",
 )
@@ -82,7 +77,6 @@ RANGES = {
     "entries": ENTRIES,
     "entries with their path": ENTRIES.replace("1", "2").replace("> \\$2", "> \\$3"),
     "blobs on a node": r"Index Cond: \(\(instance_id = \$1\) AND \(blob_id > \$2\)\)",
-    "replications": r"Index Cond: \(\(made_by = \$1\) AND \(due_at <= \$2\)\)",
 }
 
 
@@ -91,16 +85,16 @@ def make_connection() -> Iterator[psycopg.Connection[Any]]:
     """The store's own tables on a connection as the store has it, filled behind the planner's back."""
     with psycopg.connect(shared_server().new_schema(), autocommit=True) as connection:
         prepare_session(connection, 10)
-        prepare(connection, secrets.token_bytes, migrations())
+        prepare(connection)
         connection.execute("ANALYZE")
         connection.execute(
-            """INSERT INTO callfs_tree (parent_id, id, mtime, ctime, created_at, generation, mode, is_directory,
+            """INSERT INTO callfs_fs_tree (parent_id, id, mtime, ctime, created_at, generation, mode, is_directory,
             name, owner, content_id)
             SELECT repeat('0', 32)::uuid, md5(n::text)::uuid, 0, 0, 0, 1, 420, false, n::text, 'x', md5('c')::uuid
             FROM generate_series(1, 5000) n"""
         )
         connection.execute(
-            """INSERT INTO callfs_blobs (inode_id, size, role, blob_id, kind, sha256)
+            """INSERT INTO callfs_fs_blobs (inode_id, size, role, blob_id, kind, sha256)
             SELECT md5(n::text)::uuid, 0, 0, 'b' || n, 's3', '' FROM generate_series(1, 5000) n"""
         )
         yield connection
@@ -136,29 +130,29 @@ def test_a_selection_is_read_from_its_index(connection: psycopg.Connection[Any],
 def test_a_store_gets_its_missing_indexes_without_a_new_schema() -> None:
     """A start beside a long transaction gives up on them, and leaves the session as it was."""
     dsn = shared_server().new_schema()
-    with psycopg.connect(dsn, autocommit=True) as connection, psycopg.connect(dsn) as older_node:
+    with psycopg.connect(dsn, autocommit=True) as connection, psycopg.connect(dsn) as other_node:
         prepare_session(connection, 10)
-        prepare(connection, secrets.token_bytes, migrations())
+        prepare(connection)
         connection.execute("DROP INDEX callfs_inodes_of_trash; SET lock_timeout = 50")
-        older_node.execute("LOCK TABLE callfs_tree IN ROW EXCLUSIVE MODE")
-        prepare(connection, secrets.token_bytes, migrations())
+        other_node.execute("LOCK TABLE callfs_fs_tree IN ROW EXCLUSIVE MODE")
+        prepare(connection)
         assert queries.select(connection, Selection.TRASH, None, 10) is None
         assert connection.execute("SHOW statement_timeout").fetchall() == [("10s",)]
-        older_node.commit()
+        other_node.commit()
         connection.execute("SET lock_timeout = 0")
-        prepare(connection, secrets.token_bytes, migrations())
+        prepare(connection)
         assert queries.select(connection, Selection.TRASH, None, 10) == []
 
 
-def test_indexes_are_built_concurrently_after_a_schema_upgrade() -> None:
+def test_indexes_are_built_concurrently_in_a_used_store() -> None:
     """Only a concurrent build gets past a writer's lock, far enough to leave an invalid index."""
     dsn = shared_server().new_schema()
     with psycopg.connect(dsn, autocommit=True) as connection, psycopg.connect(dsn) as other_node:
         prepare_session(connection, 10)
-        prepare(connection, secrets.token_bytes, migrations())
+        prepare(connection)
         connection.execute("DROP INDEX callfs_inodes_of_trash; SET lock_timeout = 50")
-        other_node.execute("LOCK TABLE callfs_tree IN ROW EXCLUSIVE MODE")
-        prepare(connection, secrets.token_bytes, [*migrations(), (len(migrations()) + 1, "SELECT 1")])
+        other_node.execute("LOCK TABLE callfs_fs_tree IN ROW EXCLUSIVE MODE")
+        prepare(connection)
         query = "SELECT indisvalid FROM pg_index WHERE indexrelid = to_regclass('callfs_inodes_of_trash')"
         assert connection.execute(query).fetchall() == [(False,)]
 
@@ -198,7 +192,7 @@ def test_a_walk_goes_on_far_down(connection: psycopg.Connection[Any]) -> None:
     watched = Watched(connection, tree.RESUME_SIBLINGS)
     with connection.transaction(force_rollback=True):
         connection.execute(
-            """INSERT INTO callfs_tree (parent_id, id, mtime, ctime, created_at, generation, mode, is_directory,
+            """INSERT INTO callfs_fs_tree (parent_id, id, mtime, ctime, created_at, generation, mode, is_directory,
             name, owner)
             SELECT CASE n WHEN 1 THEN repeat('0', 32) ELSE md5('d' || n - 1) END::uuid, md5('d' || n)::uuid,
             0, 0, 0, 1, 493, true, 'd', 'x' FROM generate_series(1, 100) n"""

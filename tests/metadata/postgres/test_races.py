@@ -23,9 +23,9 @@ from callfs.metadata.commands import (
     Command,
     Locked,
     LockPath,
+    MarkDamaged,
     Moved,
     Purged,
-    QueueRepair,
     Removed,
     TakeApart,
     UnlockPath,
@@ -38,7 +38,8 @@ from callfs.metadata.postgres.locks import MAX_LOCKED_DEPTH
 from callfs.metadata.postgres.statements import execute_statements
 from callfs.metadata.postgres.store import PostgresStore
 from callfs.metadata.records import SetRecord
-from callfs.model import DamagedShards, Preconditions, Principal
+from callfs.metadata.storage.stored import damaged_ids
+from callfs.model import Preconditions, Principal
 from tests.contract.metadata_records import replay
 from tests.metadata.postgres.binding import PostgresBinding
 from tests.support.commands import ADMIN, NODE, Commands
@@ -316,22 +317,15 @@ class RaceTests(PostgresBinding, TestCase):
             assert type(again) is LinkNotFound
 
     async def test_two_find_damage_in_one_file(self) -> None:
-        """Both repairs are ordered, in one entry of the queue."""
+        """Both marks are kept."""
         for step in STEPS:
             await self.new_stores(step)
             inode = (await self.other.apply(self.make.create("/f", **self.make.coded(NODE, NODE, NODE)))).inode
             assert inode.blob is not None
             damaged = [shard.id for shard in inode.blob.shards[:2]]
-            orders = [
-                QueueRepair(
-                    at=self.make.tick(), inode_id=inode.id, blob_id=inode.blob.id, damaged=(shard_id,), by="node-1"
-                )
-                for shard_id in damaged
-            ]
-            assert await self.race(*orders) == [Purged(1), Purged(1)]
-            (entry,) = await self.other.replications(2**62, "node-1")
-            assert isinstance(entry.order.target, DamagedShards)
-            assert sorted(entry.order.target.ids) == sorted(damaged)
+            marks = [MarkDamaged(at=self.make.tick(), inode_id=inode.id, damaged=(each,)) for each in damaged]
+            assert await self.race(*marks) == [Purged(1), Purged(1)]
+            assert damaged_ids(await self.other.get("/f")) == set(damaged)
 
     async def test_who_never_waits_for_a_tree_that_is_moved(self) -> None:
         """A move blocks no read, and no write outside its source and destination."""

@@ -65,7 +65,7 @@ class TestCounts(ProxiedCase):
         transaction = [each for each in executed(round_trips) if each.is_in_transaction_with("BEGIN")]
         assert len(transaction) == 3
         *_, changes, commit = transaction[-1].statements
-        assert "UPDATE callfs_tree" in changes
+        assert "UPDATE callfs_fs_tree" in changes
         assert commit == "COMMIT"
 
     async def test_writes_far_from_a_quota(self):
@@ -75,7 +75,7 @@ class TestCounts(ProxiedCase):
             for number in range(220):
                 await self.write(f"/q/{number}", 1)
         assert len(executed(round_trips)) <= 6 * 220
-        assert sum("DELETE FROM callfs_pending_changes" in "".join(each.statements) for each in round_trips) == 1
+        assert sum("DELETE FROM callfs_fs_pending_changes" in "".join(each.statements) for each in round_trips) == 1
 
     async def test_nested_keys_are_listed_and_deleted(self):
         paths, buckets = await self.store_objects(f"h/{n:03}/x/data" for n in range(200)), self.filesystem.buckets

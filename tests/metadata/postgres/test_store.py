@@ -8,7 +8,7 @@ from tests.contract.metadata import MetadataContract
 from tests.contract.metadata_contents import ContentContract
 from tests.contract.metadata_links import LinkTermsContract
 from tests.contract.metadata_saves import SaveContract
-from tests.contract.metadata_shards import ShardRepairContract
+from tests.contract.metadata_shards import ShardContract
 from tests.metadata.postgres.binding import PostgresBinding
 from tests.tiers import sized
 
@@ -19,7 +19,7 @@ class PostgresTests(
     SaveContract,
     ContentContract,
     LinkTermsContract,
-    ShardRepairContract,
+    ShardContract,
     TestCase,
 ):
     """A schema on a real server, whose own collation isn't bytewise."""

@@ -13,18 +13,22 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import TestCase
 
-from callfs.metadata.postgres.migrations import migrations
+from callfs.errors import MetadataUnavailable
 from callfs.metadata.postgres.store import PostgresStore
+from callfs.migrations.postgres.upgrade import script
 from tests.metadata.postgres.binding import PostgresBinding
 from tests.support.stored import FORMAT_2, load_postgres
 from tests.support.waiting import eventually
 
 DUMP = Path(__file__).parents[2] / "data/format-1/postgres.sql.xz"
 UPGRADING = """
-import secrets, sys, psycopg
-from callfs.metadata.postgres.migrations import migrations, prepare
+import secrets, sys, time, psycopg
+from callfs.metadata.postgres.opening import prepare
+from callfs.metadata.postgres.pool import prepare_session
+from callfs.migrations.stores.takeover import Takeover
 with psycopg.connect(sys.argv[1], autocommit=True) as connection:
-    prepare(connection, secrets.token_bytes, migrations())
+    prepare_session(connection, 60)
+    prepare(connection, secrets.token_bytes, Takeover(time.monotonic, None))
 """
 HOLD = """
     CREATE FUNCTION public.hold() RETURNS event_trigger LANGUAGE plpgsql AS
@@ -38,6 +42,9 @@ DROP = "DROP SCHEMA IF EXISTS callfs CASCADE"
 LAST_WITH_PATHS = 4
 HEADERS = {"Cache-Control": "no-store", "Content-Encoding": "gzip"}
 OLD_TABLES = "SELECT tablename FROM pg_tables WHERE schemaname = 'callfs' AND tablename !~ '^callfs_'"
+STORE_TABLES = """SELECT tablename FROM pg_tables
+    WHERE schemaname = current_schema() AND tablename !~ 'migrations|reserve'"""
+READ_AND_WRITE = ("SELECT t::text FROM {} t", "DELETE FROM {} WHERE false")
 NEW_FILE = """
     INSERT INTO inodes (id, path, parent_id, name, depth, type, mode, owner, mtime, ctime, created_at, generation,
         content_id)
@@ -70,12 +77,12 @@ class UpgradeTests(PostgresBinding, TestCase):
         """An upgrade whose process ends in the middle is begun anew, and loses nothing."""
         expected = await self.contents(self.old_store())
         assert len(expected) > 10
-        for tag in ("CREATE TABLE", "CREATE INDEX", "DROP TABLE"):
+        for tag in ("CREATE TABLE", "CREATE INDEX", "DROP TABLE", "CREATE VIEW"):
             dsn = self.old_store()
             self.kill_upgrade(dsn, tag)
             with self.server().connect(dsn) as connection:
                 (version,) = connection.execute("SELECT max(number) FROM callfs_migrations").fetchall()[0]
-            assert version < len(migrations())
+            assert version <= LAST_WITH_PATHS
             assert await self.contents(dsn) == expected
 
     async def test_headers_that_were_kept_with_a_file(self) -> None:
@@ -83,8 +90,8 @@ class UpgradeTests(PostgresBinding, TestCase):
         dsn = self.old_store()
         with self.server().connect(dsn) as connection:
             (version,) = connection.execute("SELECT max(number) FROM callfs_migrations").fetchall()[0]
-            for number, script in migrations()[version:LAST_WITH_PATHS]:
-                connection.execute(script)
+            for number in range(version + 1, LAST_WITH_PATHS + 1):
+                connection.execute(script(number))
                 connection.execute("INSERT INTO callfs_migrations (number) VALUES (%s)", (number,))
             connection.execute("UPDATE inodes SET headers = %s WHERE path = '/readme.txt'", (json.dumps(HEADERS),))
         inode = await (await self.opened(dsn)).get("/readme.txt")
@@ -156,6 +163,31 @@ class UpgradeTests(PostgresBinding, TestCase):
             for statement in statements:
                 with pytest.raises(psycopg.errors.UndefinedTable):
                     old.execute(statement, prepare=True)
+
+    async def test_a_daemon_of_format_7(self) -> None:
+        """Every table is closed to its open connection, also for the statements that it has prepared."""
+        dsn = load_postgres(self.server(), FORMAT_2.with_name("format-7") / "plain")
+        with self.server().connect(dsn) as old:
+            tables = [name for (name,) in old.execute(STORE_TABLES).fetchall()]
+            assert len(tables) == 12
+            statements = [each.format(table) for table in tables for each in READ_AND_WRITE]
+            for statement in statements:
+                old.execute(statement, prepare=True)
+            await self.opened(dsn)
+            for statement in statements:
+                with pytest.raises(psycopg.Error, match=r"does not exist|a newer CallFS has upgraded|from view"):
+                    old.execute(statement, prepare=True)
+            assert old.execute("SELECT max(number) FROM callfs_migrations").fetchall() == [(8,)]
+
+    async def test_a_long_transaction_of_an_old_program(self) -> None:
+        """The upgrade gives way to it, says so, and changes nothing."""
+        dsn = load_postgres(self.server(), FORMAT_2)
+        with self.server().connect(dsn) as old:
+            old.execute("BEGIN; SELECT FROM callfs_instances")
+            with pytest.raises(MetadataUnavailable, match="waits for a long transaction"):
+                await self.postgres_store(dsn, op_timeout_seconds=0.5).open()
+            old.execute("COMMIT; SELECT FROM callfs_inodes")
+        await self.opened(dsn)
 
     async def test_a_link_that_an_old_daemon_uses(self) -> None:
         """Such a command comes to the tables in another order than the upgrade, which begins again after it."""

@@ -16,14 +16,13 @@ from callfs.metadata.commands import (
     Condemn,
     DropGarbage,
     ForgetCondemned,
-    PostponeReplication,
     PurgeLinks,
     TakeApart,
 )
 from callfs.metadata.raft.codec import decode_outcome
 from callfs.model import BlobRef, Inode, InodeType, Preconditions, Principal, S3Placement
 from tests.metadata.raft.test_state_machine import StateCase, beginning, bytes_of, step
-from tests.support.commands import ADMIN, HOUR, NODE, TO_S3, Commands
+from tests.support.commands import ADMIN, HOUR, NODE, Commands
 
 _TABLES = (
     "inodes",
@@ -99,8 +98,7 @@ class Chance:
         return self._random.choice(kinds)()
 
     def _create(self) -> Command[Any]:
-        order = TO_S3 if self._random.random() < 0.2 else None
-        command = self._make.create(self.path(), blob=self.blob(), replicate=order)
+        command = self._make.create(self.path(), blob=self.blob())
         if self._inodes and not self._sound and self._random.random() < 0.2:
             # An id that is there already: no decision refuses it, only the database does.
             taken = self._random.choice(self._inodes).id
@@ -122,8 +120,7 @@ class Chance:
         return command
 
     def _put(self) -> Command[Any]:
-        order = TO_S3 if self._random.random() < 0.2 else None
-        return self._make.put(self.path(), blob=self.blob(), replicate=order)
+        return self._make.put(self.path(), blob=self.blob())
 
     def _put_small(self) -> Command[Any]:
         return self._make.put(self.path(), headers={"cache-control": "no-cache"}, **self._make.small(b"small"))
@@ -169,7 +166,6 @@ class Chance:
                 ForgetCondemned(at=at, before_at=at - 20_000_000),
                 DropGarbage(at=at, ids=tuple(range(self._random.randrange(20)))),
                 PurgeLinks(at=at, expired_before_at=at + 2 * HOUR, used_before_at=at, limit=1),
-                PostponeReplication(at=at, blob_id=new.id, due_at=at),
             ]
         )
 

@@ -22,7 +22,7 @@ from tests.contract.metadata_files import CreationContract
 from tests.contract.metadata_links import LinkTermsContract
 from tests.contract.metadata_reading import ListingContract, ReadingContract
 from tests.contract.metadata_records import FeedContract, RecordContract
-from tests.contract.metadata_shards import ShardRepairContract
+from tests.contract.metadata_shards import ShardContract
 from tests.metadata.raft.binding import SingleLogBinding
 from tests.metadata.raft.cluster import TMPFS
 from tests.support.channels import channel_to
@@ -87,7 +87,7 @@ class SharedBinding(SingleLogBinding):
     CreationContract, ReadingContract, ListingContract, RecordContract, FeedContract, ContentContract
 )
 class SharedReplicatedTests(
-    SharedBinding, MetadataContract, ContentContract, LinkTermsContract, ShardRepairContract, TestCase
+    SharedBinding, MetadataContract, ContentContract, LinkTermsContract, ShardContract, TestCase
 ):
     """Commands go over the channel; the state is read from the disk."""
 

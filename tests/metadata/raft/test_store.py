@@ -12,7 +12,7 @@ from tests.contract.metadata_links import LinkTermsContract
 from tests.contract.metadata_reading import ListingContract, ReadingContract
 from tests.contract.metadata_records import RecordContract
 from tests.contract.metadata_saves import SaveContract
-from tests.contract.metadata_shards import ShardRepairContract
+from tests.contract.metadata_shards import ShardContract
 from tests.metadata.raft.binding import SingleLogBinding
 
 
@@ -22,7 +22,7 @@ class ReplicatedTests(
     SaveContract,
     ContentContract,
     LinkTermsContract,
-    ShardRepairContract,
+    ShardContract,
     TestCase,
 ):
     """A state behind a log."""

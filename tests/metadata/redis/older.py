@@ -31,7 +31,7 @@ async def make_older(server: RedisServer, prefix: str, store: IMetadataStore, fo
     )
     for name, members in _lists(inodes, form).items():
         server.command("ZADD", key + name.encode(), *(word for member in members for word in (0, member)))
-    server.command("HDEL", key + b"store", "fs_id", "store_id", "id")
+    server.command("HDEL", key + b"store", "metadata_id", "fs_id", "store_id", "id")
     server.command("HSET", key + b"store", "format", form, "identity" if form > 1 else "id", store.store_id)
 
 

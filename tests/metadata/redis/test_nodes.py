@@ -9,12 +9,11 @@ from twisted.internet.task import Clock, deferLater
 from twisted.trial.unittest import TestCase
 
 from callfs.errors import CallFSError, Conflict, DirectoryNotEmpty, FileNotFound, LinkUsed, MetadataUnavailable
-from callfs.metadata.commands import Condemn, PostponeReplication, Relocated, Written
+from callfs.metadata.commands import Condemn, Relocated, Written
 from callfs.metadata.interfaces import StoredFile
 from callfs.model import Inode, S3Placement
 from tests.contract.metadata_base import StoreTests, failure
 from tests.metadata.redis.binding import RedisBinding
-from tests.support.commands import TO_S3
 
 
 class NodesTests(RedisBinding, StoreTests, TestCase):
@@ -126,30 +125,25 @@ class NodesTests(RedisBinding, StoreTests, TestCase):
 
     async def test_one_of_fifty_relocates(self) -> None:
         """Compare-and-set holds between nodes for copies."""
-        inode = (await self.apply(self.make.create("/f", replicate=TO_S3))).inode
+        inode = (await self.apply(self.make.create("/f"))).inode
         assert inode.blob is not None
         copies = [self.make.copy_of(inode.blob, S3Placement()) for _ in range(50)]
-        results = await self.outcomes(*(self.make.relocate(inode, copy, replicate=TO_S3) for copy in copies))
+        results = await self.outcomes(*(self.make.relocate(inode, copy) for copy in copies))
         (winner,) = [result for result in results if isinstance(result, Relocated)]
         assert sum(isinstance(result, Conflict) for result in results) == 49
         assert await self.existing("/f") == winner.inode
-        (entry,) = await self.store.replications(2**62, "node-1")
-        assert entry.blob_id == winner.inode.blob.id
         assert await self.store.verify() == []
 
     async def test_relocations_against_everything(self) -> None:
         """Files that one node relocates while the other writes, moves and removes them stay sound."""
         for number in range(10):
-            inodes = [
-                (await self.apply(self.make.create(f"/{number}/{n}", replicate=TO_S3))).inode for n in range(6)
-            ]
+            inodes = [(await self.apply(self.make.create(f"/{number}/{n}"))).inode for n in range(6)]
             commands: list[Any] = []
             for n, inode in enumerate(inodes):
                 assert inode.blob is not None
                 commands += [
-                    self.make.relocate(inode, self.make.copy_of(inode.blob, S3Placement()), replicate=TO_S3),
-                    self.make.put(f"/{number}/{n}", replicate=TO_S3),
-                    PostponeReplication(at=1, blob_id=inode.blob.id, due_at=2, by="node-2"),
+                    self.make.relocate(inode, self.make.copy_of(inode.blob, S3Placement())),
+                    self.make.put(f"/{number}/{n}"),
                 ]
             commands.insert(2 + number, self.make.move(f"/{number}", f"/moved-{number}"))
             commands.insert(9 + number, self.make.remove(f"/moved-{number}", recursive=number % 2 == 0))

@@ -87,15 +87,15 @@ class OpenTests(OwnServerBinding, TestCase):
         """Isn't taken for one that has none."""
         server = self.started()
         await self.opened("test:")
-        server.command("HDEL", "test:{fs}:store", "fs_id")
+        server.command("HDEL", "test:{fs}:store", "metadata_id")
         assert "damaged" in await self.refused()
 
     async def test_a_newer_store(self) -> None:
         """Is left alone."""
         server = self.started()
         await self.opened("test:")
-        server.command("HSET", "test:{fs}:store", "format", "9")
-        assert "format" in await self.refused()
+        server.command("HSET", "test:{fs}:store", "format", "10")
+        assert "format 9, written by a newer CallFS" in await self.refused()
 
     async def test_a_store_without_its_identity(self) -> None:
         """Isn't made anew over what is there."""

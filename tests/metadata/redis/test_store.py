@@ -7,13 +7,13 @@ from tests.contract.metadata import MetadataContract
 from tests.contract.metadata_contents import ContentContract
 from tests.contract.metadata_links import LinkTermsContract
 from tests.contract.metadata_saves import SaveContract
-from tests.contract.metadata_shards import ShardRepairContract
+from tests.contract.metadata_shards import ShardContract
 from tests.metadata.redis.binding import RedisBinding
 from tests.tiers import sized
 
 
 class RedisTests(
-    RedisBinding, MetadataContract, SaveContract, ContentContract, LinkTermsContract, ShardRepairContract, TestCase
+    RedisBinding, MetadataContract, SaveContract, ContentContract, LinkTermsContract, ShardContract, TestCase
 ):
     """A real server."""
 

@@ -14,12 +14,11 @@ from callfs.errors import MetadataUnavailable
 from callfs.metadata.export_format import Record
 from callfs.metadata.interfaces import IMetadataStore, StoreUnusable
 from callfs.metadata.redis.store import RedisStore
-from callfs.metadata.redis.upgrade import UPGRADED_MARKER
 from callfs.model import LocalPlacement, S3Placement
 from tests.contract.metadata_base import failure
 from tests.metadata.redis.binding import OwnServerBinding
 from tests.metadata.redis.older import make_older
-from tests.support.commands import ADMIN, TO_S3, Commands
+from tests.support.commands import ADMIN, Commands
 from tests.support.forking import run
 from tests.support.redis import DURABLE
 from tests.support.stored import FORMAT_2, load_redis
@@ -31,7 +30,7 @@ PLACES = (LocalPlacement("node-1"), LocalPlacement("node-2"), S3Placement())
 KILLED = """
 import os, signal, sys
 from twisted.internet import reactor, task
-from callfs.metadata.redis import upgrade
+from callfs.migrations.redis import upgrade
 from callfs.metadata.redis.store import RedisStore
 from callfs.redis.access import RedisAccess
 
@@ -78,8 +77,6 @@ class UpgradeTests(OwnServerBinding, TestCase):
         linked = await store.get("/d/1/1")
         assert linked is not None
         await store.apply(make.issue_link(linked))
-        if form > 1:
-            await store.apply(make.create("/queued", replicate=TO_S3))
         found = await held(store)
         await make_older(self.server, "test:", store, form)
         await store.close()
@@ -93,7 +90,7 @@ class UpgradeTests(OwnServerBinding, TestCase):
 
     def assert_older_versions_are_refused(self, store_id: str) -> None:
         """Each script of an older version begins with a look at one of these."""
-        assert store_id not in (self.server.command("HGET", STORE, name) for name in ("store_id", "identity", "id"))
+        assert store_id not in self.server.command("HMGET", STORE, "fs_id", "store_id", "identity", "id")
 
     def opening(self) -> Deferred[RedisStore]:
         """A store that is being opened."""
@@ -117,14 +114,16 @@ class UpgradeTests(OwnServerBinding, TestCase):
         load_redis(self.started(), FORMAT_2)
         store_id = self.server.command("HGET", "callfs:{fs}:store", "store_id")
         assert (await self.opened("callfs:")).store_id == store_id
-        assert self.server.command("HMGET", "callfs:{fs}:store", "store_id", "format") == [UPGRADED_MARKER, "4"]
+        assert store_id not in self.server.command("HMGET", "callfs:{fs}:store", "fs_id", "store_id", "id")
+        assert self.server.command("HGET", "callfs:{fs}:store", "format") == "9"
+        assert not [key for key in self.server.all_keys() if re.search(":(replications|q:)", key)]
 
     async def test_killed_at_any_step(self) -> None:
         """Who comes after a node that was killed goes on, and meanwhile no older version is answered."""
         expected = await self.older(2)
         store_id = self.server.command("HGET", STORE, "identity")
         done = []
-        for step in (2, 4, 5, 5, 1, 3):
+        for step in (4, 6, 7, 8, 1, 4):
             child = run([sys.executable, "-c", KILLED, self.server.address, str(step)])
             assert child.returncode == -signal.SIGKILL, child.stderr
             self.assert_older_versions_are_refused(store_id)
@@ -153,6 +152,12 @@ class UpgradeTests(OwnServerBinding, TestCase):
         assert "CONFIG SET maxmemory" in str(refusal)
         self.server.configure(maxmemory="0")
         await self.assert_whole(await self.opened("test:"), expected)
+
+    async def test_a_full_server_of_format_7(self) -> None:
+        """It is upgraded, so that files can be deleted."""
+        load_redis(self.started(), FORMAT_2.with_name("format-7") / "plain")
+        self.server.configure(maxmemory_policy="noeviction", maxmemory="1")
+        assert await (await self.opened("callfs:")).get("/") is not None
 
     async def test_a_tool_that_only_looks(self) -> None:
         """Nothing is upgraded beside a daemon that doesn't know the new format."""

@@ -10,7 +10,6 @@ from hypothesis import strategies as st
 
 from callfs.errors import CallFSError
 from callfs.metadata.commands import AttributeChanges, Command, TakeApart
-from callfs.metadata.features import LATEST_RULES
 from callfs.metadata.sqlite.database_file import schema
 from callfs.metadata.sqlite.rows import REMOVED, ROOT
 from callfs.metadata.sqlite.statements import ADD_TOP, invariants
@@ -62,7 +61,7 @@ def test_counts(batches: Sequence[Sequence[Any]]) -> None:
         connection.executemany(ADD_TOP, [(ROOT,), (REMOVED,)])
         for batch in batches:
             connection.execute("BEGIN")
-            transaction = Transaction(connection, LATEST_RULES)
+            transaction = Transaction(connection)
             for action in batch:
                 with suppress(CallFSError):
                     transaction.apply(command(make, action))

@@ -12,7 +12,6 @@ from twisted.trial.unittest import TestCase
 
 from callfs.errors import MetadataUnavailable
 from callfs.metadata.interfaces import StoreUnusable, WrongStore
-from callfs.metadata.sqlite.activation import FORMAT_3
 from callfs.metadata.sqlite.database_file import APPLICATION_ID, DatabaseFile
 from tests.contract.metadata_base import failure
 from tests.metadata.processes import DatabaseUser, run_store
@@ -130,7 +129,7 @@ class OpenTests(SqliteBinding, TestCase):
         connection = sqlite3.connect(self.path)
         self.addCleanup(connection.close)
         assert connection.execute("PRAGMA application_id").fetchone()[0] == APPLICATION_ID
-        assert connection.execute("PRAGMA user_version").fetchone()[0] == FORMAT_3
+        assert connection.execute("PRAGMA user_version").fetchone()[0] == 10
 
     async def test_a_second_store_on_the_same_file(self) -> None:
         """A second daemon, in this process or another, is refused and told why; after the first ended it isn't."""
@@ -172,13 +171,13 @@ class OpenTests(SqliteBinding, TestCase):
         """What a newer version has written isn't touched by an older."""
         await self.made()
         execute(self.path, "PRAGMA user_version = 999")
-        await self.unusable("999", "newer")
+        await self.unusable("format 997", "newer")
 
     async def test_an_older_schema_for_reading(self) -> None:
         """A reader can't upgrade."""
         await self.made()
-        execute(self.path, "PRAGMA user_version = 0")
-        await self.unusable("older schema", "start the daemon once", read_only=True)
+        execute(self.path, "PRAGMA user_version = 9")
+        await self.unusable("older format", "start the daemon once", read_only=True)
 
     async def test_a_damaged_database(self) -> None:
         """Damage is found at the start, and named."""

@@ -12,11 +12,10 @@ from typing import Any
 import pytest
 
 from callfs.metadata.commands import Command
-from callfs.metadata.features import LATEST_RULES
 from callfs.metadata.selections import Selection
 from callfs.metadata.sql import statements as sql
-from callfs.metadata.sqlite import additions, queries, statements, transaction
 from callfs.metadata.sqlite import facts as sqlite_facts
+from callfs.metadata.sqlite import indexes, queries, statements, transaction
 from callfs.metadata.sqlite.database_file import DatabaseFile, schema
 from callfs.metadata.sqlite.rows import ROOT, pack_id
 from tests.support.commands import Commands
@@ -37,13 +36,8 @@ REQUESTS = {
     "by blob": statements.INODE_OF_BLOB,
     "all blobs": statements.BLOBS,
     "blobs on a node": statements.BLOBS_ON,
-    "replications": queries.REPLICATIONS,
     "anything on a node": statements.COPIES_ON,
     "garbage on a node": sqlite_facts.COUNT_GARBAGE_ON,
-    "end of a replication": sql.delete_replications(sql.OF_INODE),
-    "a postponed replication": sql.POSTPONE,
-    "owners in a tree": statements.OWNERS_IN_TREE,
-    "longest path": statements.LONGEST_PATH,
     "anything in a directory": sql.ANY_CHILD,
     "entries to be removed": statements.ENTRIES,
     "purge of links": transaction.PURGE_LINKS,
@@ -55,7 +49,6 @@ PAGES = (
     "condemned",
     "all blobs",
     "blobs on a node",
-    "replications",
     "entries to be removed",
 )
 
@@ -65,7 +58,7 @@ def make_connection() -> Iterator[sqlite3.Connection]:
     """A database with the current schema."""
     connection = sqlite3.connect(":memory:")
     connection.executescript(schema())
-    additions.add_indexes(connection)
+    indexes.add_indexes(connection)
     yield connection
     connection.close()
 
@@ -98,10 +91,10 @@ def test_a_full_database_works_without_the_indexes_for_lists() -> None:
     """They are added once there is space."""
     with closing(sqlite3.connect(":memory:", isolation_level=None)) as connection:
         connection.executescript(f"{schema()}; PRAGMA max_page_count = 1")
-        additions.add_indexes(connection)
+        indexes.add_indexes(connection)
         assert queries.select(connection, Selection.TRASH, None, 10) is None
         connection.execute("PRAGMA max_page_count = 1000")
-        additions.add_indexes(connection)
+        indexes.add_indexes(connection)
         assert queries.select(connection, Selection.TRASH, None, 10) == []
 
 
@@ -114,7 +107,7 @@ def test_a_deep_path_is_looked_up_in_one_view(tmp_path: Path) -> None:
 
     def apply(*commands: Command[Any]) -> None:
         writing.execute("BEGIN")
-        changes = transaction.Transaction(writing, LATEST_RULES)
+        changes = transaction.Transaction(writing)
         for command in commands:
             changes.apply(command)
         changes.flush()

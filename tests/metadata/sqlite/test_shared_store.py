@@ -14,7 +14,7 @@ from tests.contract.metadata_files import CreationContract
 from tests.contract.metadata_links import LinkTermsContract
 from tests.contract.metadata_reading import ListingContract, ReadingContract
 from tests.contract.metadata_records import FeedContract, RecordContract
-from tests.contract.metadata_shards import ShardRepairContract
+from tests.contract.metadata_shards import ShardContract
 from tests.metadata.sqlite.binding import TMPFS, SqliteBinding
 from tests.support.commands import Commands
 
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.slow
     CreationContract, ReadingContract, ListingContract, RecordContract, FeedContract, ContentContract
 )
 class SharedStoreTests(
-    SqliteBinding, MetadataContract, ContentContract, LinkTermsContract, ShardRepairContract, TestCase
+    SqliteBinding, MetadataContract, ContentContract, LinkTermsContract, ShardContract, TestCase
 ):
     """It reads the database itself; its commands are carried out by the store that has it open."""
 

@@ -8,13 +8,13 @@ from tests.contract.metadata import MetadataContract
 from tests.contract.metadata_contents import ContentContract
 from tests.contract.metadata_links import LinkTermsContract
 from tests.contract.metadata_saves import SaveContract
-from tests.contract.metadata_shards import ShardRepairContract
+from tests.contract.metadata_shards import ShardContract
 from tests.metadata.sqlite.binding import TMPFS, SqliteBinding
 
 
 @pytest.mark.full
 class SqliteOnDiskTests(
-    SqliteBinding, MetadataContract, ContentContract, LinkTermsContract, ShardRepairContract, TestCase
+    SqliteBinding, MetadataContract, ContentContract, LinkTermsContract, ShardContract, TestCase
 ):
     """A database file."""
 
@@ -23,7 +23,7 @@ class SqliteOnDiskTests(
 
 
 class SqliteOnTmpfsTests(
-    SqliteBinding, MetadataContract, SaveContract, ContentContract, LinkTermsContract, ShardRepairContract, TestCase
+    SqliteBinding, MetadataContract, SaveContract, ContentContract, LinkTermsContract, ShardContract, TestCase
 ):
     """The same on tmpfs."""
 

@@ -12,7 +12,7 @@ import pytest
 from twisted.trial.unittest import TestCase
 
 from callfs.metadata.sqlite.database_file import DatabaseFile, schema
-from callfs.metadata.sqlite.upgrade import upgrade
+from callfs.migrations.sqlite.paths_to_tree import copy
 from tests.metadata.processes import run, run_store
 from tests.metadata.sqlite.binding import TMPFS, SqliteBinding
 from tests.support.archives import unpack
@@ -23,7 +23,7 @@ ARCHIVE = Path(__file__).parents[2] / "data/format-1/sqlite.tar.xz"
 KILLED = """
 import os, signal, sys
 from pathlib import Path
-from callfs.metadata.sqlite import upgrade
+from callfs.migrations.sqlite import paths_to_tree
 from callfs.metadata.sqlite.database_file import DatabaseFile
 
 left = int(sys.argv[2])
@@ -35,7 +35,7 @@ def packed(text):
         os.kill(os.getpid(), signal.SIGKILL)
     return real(text)
 
-real, upgrade.pack_id = upgrade.pack_id, packed
+real, paths_to_tree.pack_id = paths_to_tree.pack_id, packed
 DatabaseFile(Path(sys.argv[1]), False, 1.0).prepare(os.urandom)
 """
 
@@ -112,5 +112,5 @@ class UpgradeTests(SqliteBinding, TestCase):
         path = self.old_store(self.folder())
         new = path.with_name("new")
         with pytest.raises(sqlite3.OperationalError, match="already exists"):
-            upgrade(path, new, schema() + "CREATE TABLE store (id)")
+            copy(path, new, schema() + "CREATE TABLE store (id)", lambda _: None)
         assert not new.exists()

@@ -26,7 +26,6 @@ from callfs.metadata.decisions.namespace.saves import Arrival, fill_vacancy
 from callfs.metadata.decisions.namespace.succession import Succession, succeed, succeed_renamed
 from callfs.metadata.decisions.placement.goals import with_written_goal
 from callfs.metadata.decisions.placement.index import reindex
-from callfs.metadata.decisions.placement.relocate import replication_effects
 from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.deliveries import continues_delivery
 from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
@@ -255,13 +254,12 @@ def _new_file(command: CreateFile | PutFile, lookup: PathLookup, facts: Facts) -
     inode = admit_write(command, inode, None, lookup.ancestors, facts)
     inode = with_written_goal(command, inode, None, lookup.ancestors)
     inode, versioned = _versioned(command, inode, lookup, facts)
-    replication = replication_effects(command.blob.id, inode.id, command.replicate, command.at)
     inode, links = _succeeding(command, inode, lookup, facts)
     inode = _with_requested_acl(command, inode, lookup)
     return _creation(
         command,
         inode,
-        (*effects, AddInode(inode, command.content), *replication, *links, *inheriting, *versioned),
+        (*effects, AddInode(inode, command.content), *links, *inheriting, *versioned),
         lookup,
         facts,
     )
@@ -293,7 +291,6 @@ def _replace_content(command: PutFile, old: Inode, old_blob: BlobRef, lookup: Pa
     inode = with_written_goal(command, inode, old, lookup.ancestors)
     inode, versioned = _versioned(command, inode, lookup, facts)
     retention = replaced_retention(facts, command.at, command.garbage_not_before_at)
-    replication = replication_effects(command.blob.id, inode.id, command.replicate, command.at)
     heir, retaining = None, list[Effect]()
     rule, actor = rule_of(lookup.ancestors, command.at), actor_of(command.principal)
     if rule.keep and actor.credential:
@@ -305,7 +302,7 @@ def _replace_content(command: PutFile, old: Inode, old_blob: BlobRef, lookup: Pa
     inode = _with_requested_acl(command, inode, lookup)
     before, after = (old, lookup.ancestors), (inode, lookup.ancestors)
     appends = changes.record(facts, ChangeKind.WRITE, command.at, command.principal.user, before, after)
-    effects = (ChangeInode(inode), replaced, *replication, *links, *reindex(old, inode), *appends, *retaining)
+    effects = (ChangeInode(inode), replaced, *links, *reindex(old, inode), *appends, *retaining)
     return Decision(Written(inode, created=False), (*effects, *versioned))
 
 

@@ -7,14 +7,13 @@ from msgspec.structs import replace
 from callfs import paths
 from callfs.errors import Conflict, ContentMoved
 from callfs.metadata.commands import CreateFile, Purged, PutFile, UpdateGoal
-from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect, ReplaceCopies
+from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.placement.index import reindex
-from callfs.metadata.storage.layout import BUCKET, Layout, placement_at
+from callfs.metadata.storage.layout import Layout
 from callfs.metadata.storage.policy import StoragePolicy, policy_of
 from callfs.metadata.storage.stored import (
     COPIES,
-    S3,
     Goal,
     Stored,
     implied_goal,
@@ -27,7 +26,7 @@ from callfs.metadata.storage.stored import (
 )
 from callfs.metadata.storage.topology import NO_TOPOLOGY, Topology, topology_of
 from callfs.metadata.storage.walks import WALKS, restart
-from callfs.model import INLINE, DamagedShards, Inode, ReplicationTask
+from callfs.model import INLINE, Inode
 
 _PLAIN = Goal()
 _MAX_WALKS_READ = 100
@@ -122,21 +121,12 @@ def update_goal(command: UpdateGoal, facts: Facts) -> Decision:
         return Decision(Purged(0))
     if command.path.startswith(paths.ROOT) and inode.path != command.path:
         raise Conflict("the file was moved concurrently")
-    stored, queued = stored_of(inode), facts.replication(inode.blob.id)
+    stored = stored_of(inode)
     if command.replica is not None:
         stored = replace(stored, goal=replace(stored.goal, replica=command.replica))
-    if queued is not None:
-        stored = _with_task(stored, queued.order, inode.blob.ids())
     chain = chain_of(facts, inode)
     updated = with_current_goal(inode, policy_of(chain), topology_of(chain[0]), command.at, stored)
-    if updated == inode and queued is None:
+    if updated == inode:
         return Decision(Purged(0))
     updated = replace(updated, generation=inode.generation + 1)
-    dequeue = () if queued is None else (ReplaceCopies(inode.id, inode.blob),)
-    return Decision(Purged(1), (ChangeInode(updated), *dequeue, *reindex(inode, updated)))
-
-
-def _with_task(stored: Stored, task: ReplicationTask, blob_ids: Sequence[str]) -> Stored:
-    if isinstance(task.target, DamagedShards):
-        return replace(stored, damaged=tuple(sorted({*stored.damaged, *task.target.ids}.intersection(blob_ids))))
-    return replace(stored, goal=replace(stored.goal, replica=S3 if task.target == placement_at(BUCKET) else COPIES))
+    return Decision(Purged(1), (ChangeInode(updated), *reindex(inode, updated)))

@@ -1,23 +1,21 @@
 """The decisions about blobs that are damaged or were never published."""
 
-import msgspec
 from msgspec.structs import replace
 
 from callfs.errors import Conflict
-from callfs.metadata.commands import AbandonBlobs, MarkDamaged, Purged, QueueRepair, RepairInline
+from callfs.metadata.commands import AbandonBlobs, MarkDamaged, Purged, RepairInline
 from callfs.metadata.decisions.effects import (
     AddGarbage,
     ChangeInode,
     Decision,
     DropContent,
     ReplaceCopies,
-    ReplaceReplication,
 )
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.placement.index import reindex
 from callfs.metadata.export_format import may_be_intact
 from callfs.metadata.storage.stored import Stored, stored_of, with_stored
-from callfs.model import INLINE, DamagedShards, ErasurePlacement, Replication, ReplicationTask
+from callfs.model import INLINE
 
 
 def mark_damaged(command: MarkDamaged, facts: Facts) -> Decision:
@@ -55,30 +53,3 @@ def abandon_blobs(command: AbandonBlobs, facts: Facts) -> Decision:
     # A condemned blob may have been adopted; see callfs.offline.salvage.fencing.
     blobs = [blob for blob in command.blobs if not (facts.may_rewind and facts.any_condemned([blob.id]))]
     return Decision(None, tuple(AddGarbage(blob, command.not_before_at) for blob in blobs))
-
-
-def queue_repair(command: QueueRepair, facts: Facts) -> Decision:
-    """Decide :class:`QueueRepair`."""
-    inode = facts.inode(command.inode_id)
-    blob = None if inode is None else inode.blob
-    if (
-        inode is None
-        or blob is None
-        or blob.id != command.blob_id
-        or not isinstance(blob.placement, ErasurePlacement)
-    ):
-        return Decision(Purged(0))
-    present = {shard.id for shard in blob.shards}
-    damaged = [shard_id for shard_id in command.damaged if shard_id in present]
-    if not damaged and len(present) == blob.placement.total_shards:
-        return Decision(Purged(0))
-    old = facts.replication(blob.id)
-    already_queued = old.order.target.ids if old is not None and isinstance(old.order.target, DamagedShards) else ()
-    target = DamagedShards(tuple(dict.fromkeys((*already_queued, *damaged))))
-    if old is None:
-        new = Replication(blob.id, inode.id, ReplicationTask(target, command.by), command.at, command.at)
-    elif target == old.order.target:
-        return Decision(Purged(0))
-    else:
-        new = msgspec.structs.replace(old, order=ReplicationTask(target, old.order.by))
-    return Decision(Purged(1), (ReplaceReplication(inode, old, new),))

@@ -1,4 +1,4 @@
-"""The decision for ``Relocate``, and the effect that queues a replication."""
+"""The decision for ``Relocate``."""
 
 from collections.abc import Iterator
 from typing import assert_never
@@ -15,7 +15,6 @@ from callfs.metadata.decisions.effects import (
     Decision,
     DropContent,
     Effect,
-    QueueReplication,
     ReplaceCopies,
 )
 from callfs.metadata.decisions.facts import Facts
@@ -37,13 +36,10 @@ from callfs.metadata.storage.topology import topology_of
 from callfs.model import (
     INLINE,
     BlobRef,
-    DamagedShards,
     ErasurePlacement,
     InlinePlacement,
     Inode,
     LocalPlacement,
-    Replication,
-    ReplicationTask,
     S3Placement,
 )
 from callfs.paths import is_hidden
@@ -76,7 +72,6 @@ def relocate(command: Relocate, facts: Facts) -> Decision:
         ReplaceCopies(changed.id, command.blob, command.content if is_new else None),
         *_garbage(command, facts, old),
         *reindex(inode, changed),
-        *replication_effects(command.blob.id, changed.id, _replication_task(command, old, facts), command.at),
     )
     return Decision(Relocated(changed), effects)
 
@@ -109,40 +104,6 @@ def _with_relocated_goal(command: Relocate, old: Inode, new: Inode, facts: Facts
         raise Conflict(f"the relocation would leave {_name(old)} with less redundancy")
     saved_at = before.written_at if command.blob.id == old.blob.id else written_at(old)
     return with_stored(new, Stored(goal, damaged, saved_at))
-
-
-def _replication_task(command: Relocate, old: BlobRef, facts: Facts) -> ReplicationTask | None:
-    """
-    Return the replication task to queue: the command's own, plus any retained shards reported as damaged.
-
-    Such a report may have arrived while other shards of the same content were being rebuilt.
-    """
-    requested = command.replicate
-    if command.blob.id != old.id or not old.shards:
-        return requested
-    entry = facts.replication(old.id)
-    if entry is None or not isinstance(entry.order.target, DamagedShards):
-        return requested
-    retained = {shard.id for shard in command.blob.shards}
-    ids = [shard_id for shard_id in entry.order.target.ids if shard_id in retained]
-    if not ids:
-        return requested
-    if requested is not None and isinstance(requested.target, DamagedShards):
-        ids += requested.target.ids
-    by = entry.order.by if requested is None else requested.by
-    return ReplicationTask(DamagedShards(tuple(dict.fromkeys(ids))), by)
-
-
-def replication_effects(blob_id: str, inode_id: str, task: ReplicationTask | None, at: int) -> tuple[Effect, ...]:
-    """
-    Return the effects that queue a replication, due immediately.
-
-    :param blob_id: the primary copy of the file ``inode_id``.
-    :param task: the replication task, or ``None`` to queue nothing.
-    """
-    if task is None:
-        return ()
-    return (QueueReplication(Replication(blob_id, inode_id, task, queued_at=at, due_at=at)),)
 
 
 def new_blob_ids(command: Relocate) -> list[str]:

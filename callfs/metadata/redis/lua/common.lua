@@ -4,13 +4,13 @@
 -- sorted sets whose scores are all 0, because Lua's own comparison follows the server's locale. Names contain no
 -- byte below 0x20, so the terminator "\0" sorts before any continuation of a name.
 --
--- An inode ID is 16 bytes. Links and the replication queue store it as 32 hex digits.
+-- An inode ID is 16 bytes. Links store it as 32 hex digits.
 
 -- Redis expects scripts to use only the keys passed to them. These scripts discover their keys while they run, so
 -- they receive the prefix instead. This works on a single server, but not on one that enforces the rule, such as
 -- Dragonfly.
 local base = KEYS[1]
-local STORE = base .. 'store'            -- hash: fs_id, format, changes, import, next_garbage,
+local STORE = base .. 'store'            -- hash: metadata_id, format, changes, import, next_garbage,
                                          -- files, directories, bytes
 local INODE = base .. 'i:'               -- + inode id: the record
 local CHILDREN = base .. 'c:'            -- + inode id, sorted set: name \0 inode id
@@ -25,11 +25,6 @@ local LINK_USE = base .. 'links:use'     -- sorted by time of use: token hash
 local GARBAGE = base .. 'garbage'        -- hash: number -> record
 local GARBAGE_BLOBS = base .. 'garbage:blobs' -- hash: blob id -> number
 local GARBAGE_OF = base .. 'g:'          -- + placement, sorted by due time: number, 16 digits
-local REPLICATIONS = base .. 'replications' -- hash: blob id -> record
-local REPLICATION_AGES = base .. 'replications:ages' -- sorted set: node \0 queue time (16 hex digits) \0 blob id
-local REPLICATION_FAILING = base .. 'replications:failing' -- sorted set of failed entries: node \0 blob id
-local REPLICATION_TARGETS = base .. 'replications:to' -- sorted set: placement \0 blob id
-local REPLICATIONS_OF = base .. 'q:'     -- + node, sorted by due time: blob id
 local CONDEMNED = base .. 'condemned'    -- sorted set: blob id
 local CONDEMNED_AT = base .. 'condemned:at' -- sorted by timestamp: blob id
 local INSTANCES = base .. 'instances'    -- hash: instance id -> record
@@ -68,9 +63,9 @@ local function replica()
 end
 
 -- Return an error unless the store has the expected identity. The identity differs if the server lost its data or
--- holds another store, and it is absent during an upgrade.
+-- holds another store, and during an upgrade.
 local function gate(store_id)
-  if redis.call('HGET', STORE, 'fs_id') ~= store_id then
+  if redis.call('HGET', STORE, 'metadata_id') ~= store_id then
     return {err = 'FOREIGN the store ID is missing or does not match'}
   end
   return nil
@@ -141,18 +136,6 @@ local function copies_of(blob)
     end
   end
   return copies, size
-end
-
--- A replication queue entry: attempts, due time, queue time (16 hex digits), inode, node and target placement.
-local REPLICATION = '>I4c8c16Hc0Hc0Hc0'
-
-local function replication_in(record)
-  local attempts, due, queued, inode_id, by, place = struct.unpack(REPLICATION, record)
-  return {attempts = attempts, due = due, queued = queued, inode = inode_id, by = by, place = place}
-end
-
-local function age_of(blob_id, entry)
-  return entry.by .. '\0' .. entry.queued .. '\0' .. blob_id
 end
 
 local function garbage_record(at, place, blob_id, size, sha256)

@@ -14,46 +14,6 @@ local function add_blob(id, blob)
   counts.bytes = counts.bytes + size
 end
 
--- Remove a blob's entry from the replication queue and return it, or nil if there was none.
-local function drop_replication(blob_id)
-  local record = redis.call('HGET', REPLICATIONS, blob_id)
-  if not record then
-    return nil
-  end
-  local entry = replication_in(record)
-  redis.call('ZREM', REPLICATIONS_OF .. entry.by, blob_id)
-  redis.call('ZREM', REPLICATION_AGES, age_of(blob_id, entry))
-  redis.call('ZREM', REPLICATION_FAILING, entry.by .. '\0' .. blob_id)
-  redis.call('ZREM', REPLICATION_TARGETS, entry.place .. '\0' .. blob_id)
-  redis.call('HDEL', REPLICATIONS, blob_id)
-  return entry
-end
-
--- The due time is also passed as a string. Only the queue's score is rounded, never the stored timestamp.
-local function put_replication(blob_id, entry, due_at)
-  redis.call('HSET', REPLICATIONS, blob_id, struct.pack(REPLICATION, entry.attempts, entry.due, entry.queued,
-    #entry.inode, entry.inode, #entry.by, entry.by, #entry.place, entry.place))
-  redis.call('ZADD', REPLICATIONS_OF .. entry.by, due_at, blob_id)
-  redis.call('ZADD', REPLICATION_AGES, 0, age_of(blob_id, entry))
-  redis.call('ZADD', REPLICATION_TARGETS, 0, entry.place .. '\0' .. blob_id)
-  if entry.attempts > 0 then
-    redis.call('ZADD', REPLICATION_FAILING, 0, entry.by .. '\0' .. blob_id)
-  end
-end
-
-local any_replications
-
--- Drop the queued replication of a blob's first copy. Call this before the script queues any replication, because
--- the check for an empty queue is cached.
-local function drop_replication_of(copies)
-  if any_replications == nil then
-    any_replications = redis.call('EXISTS', REPLICATIONS) == 1
-  end
-  if any_replications and copies[1] then
-    drop_replication(copies[1].id)
-  end
-end
-
 -- Blobs waiting to be written to the garbage queue in a batch.
 local discarded = {}
 
@@ -124,10 +84,9 @@ local function drop_contents(id, copies)
   end
 end
 
--- Queue all copies or shards of a blob for deletion, and cancel its pending replication.
+-- Queue all copies or shards of a blob for deletion.
 local function discard_blob(id, blob, local_at, remote_at)
   local copies, size = copies_of(blob)
-  drop_replication_of(copies)
   drop_contents(id, copies)
   table.sort(copies, function(a, b) return a.id < b.id end)
   for _, copy in ipairs(copies) do
@@ -199,7 +158,6 @@ function effects.copies()
   local inode = parse(record)
   redis.call('SET', INODE .. id, string.sub(record, 1, inode.blob_at - 1) .. blob)
   local copies, size = copies_of(inode.blob)
-  drop_replication_of(copies)
   for _, copy in ipairs(copies) do
     redis.call('ZREM', BLOBS .. copy.place, copy.id .. '\0' .. id)
   end
@@ -215,25 +173,6 @@ end
 
 function effects.drop_content()
   redis.call('UNLINK', CONTENT .. take())
-end
-
-function effects.set_format()
-  local format = take()
-  if tonumber(format) > tonumber(redis.call('HGET', STORE, 'format')) then
-    redis.call('HSET', STORE, 'format', format)
-  end
-end
-
-function effects.queue()
-  local blob_id, due_at = take(), take()
-  put_replication(blob_id, replication_in(take()), due_at)
-end
-
--- Like effects.queue, but replace the blob's existing entry.
-function effects.requeue()
-  local blob_id, due_at, record = take(), take(), take()
-  drop_replication(blob_id)
-  put_replication(blob_id, replication_in(record), due_at)
 end
 
 function effects.add_link()
@@ -314,18 +253,6 @@ function effects.drop_garbage()
     count = count + (drop_garbage(take()) and 1 or 0)
   end
   return tostring(count)
-end
-
-function effects.postpone()
-  local blob_id, due_at, due, by = take(), take(), take(), take()
-  local entry = drop_replication(blob_id)
-  if not entry then
-    return '0'
-  end
-  entry.attempts, entry.due = entry.attempts + 1, due
-  entry.by = by ~= '' and by or entry.by
-  put_replication(blob_id, entry, due_at)
-  return '1'
 end
 
 function effects.condemn()

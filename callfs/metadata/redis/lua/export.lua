@@ -52,7 +52,7 @@ function parts.contents()
 end
 
 -- Removed trees are exported as if they had already been purged: their blobs are garbage that is due immediately,
--- and their links and queued replications are omitted.
+-- and their links are omitted.
 function parts.removed()
   tree(REMOVED, function(_, _, record)
     for _, copy in ipairs(copies_of(parse(record).blob)) do
@@ -122,17 +122,6 @@ end
 function parts.condemned()
   for _, blob_id in ipairs(members(CONDEMNED)) do
     emit(blob_id, string.format('%.0f', tonumber(redis.call('ZSCORE', CONDEMNED_AT, blob_id))))
-  end
-end
-
-function parts.replications()
-  for _, age in ipairs(members(REPLICATION_AGES)) do
-    local _, rest = split(age)
-    local blob_id = string.sub(rest, 18)
-    local record = redis.call('HGET', REPLICATIONS, blob_id)
-    if not is_removed(replication_in(record).inode) then
-      emit(blob_id, record)
-    end
   end
 end
 

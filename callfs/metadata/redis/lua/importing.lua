@@ -16,7 +16,7 @@ function effects.mark_import()
 end
 
 function effects.take_identity()
-  redis.call('HSET', STORE, 'fs_id', take())
+  redis.call('HSET', STORE, 'metadata_id', take())
   redis.call('HDEL', STORE, 'import')
 end
 
@@ -85,15 +85,6 @@ local function clear_links(limit)
   return #hashes
 end
 
-local function clear_replications(limit)
-  local ages = redis.call('ZRANGE', REPLICATION_AGES, 0, limit - 1)
-  for _, age in ipairs(ages) do
-    local _, rest = split(age)
-    drop_replication(string.sub(rest, 18))
-  end
-  return #ages
-end
-
 -- No client has seen the garbage numbers of an unfinished import, so they can be reused.
 local function clear_garbage(limit)
   local last = tonumber(redis.call('HGET', STORE, 'next_garbage') or '0')
@@ -120,7 +111,7 @@ function effects.clear_import()
   if redis.call('HGET', STORE, 'import') ~= import_id then
     return '0'
   end
-  local count = clear_links(limit) + clear_replications(limit) + clear_inodes(limit)
+  local count = clear_links(limit) + clear_inodes(limit)
   count = count + clear_garbage(limit) + clear_condemned(limit)
   count = count + redis.call('HLEN', INSTANCES)
   redis.call('DEL', INSTANCES)

@@ -174,26 +174,4 @@ function reads.blobs(after, limit, place)
   return frame(reply)
 end
 
-function reads.replications(by, until_at, limit)
-  return due(REPLICATIONS_OF .. by, REPLICATIONS, until_at, tonumber(limit))
-end
-
--- Return, for each node, the number of queued replications, how many have failed, and the oldest queue time.
-function reads.backlog()
-  local reply, first = {}, '-'
-  while true do
-    local oldest = redis.call('ZRANGEBYLEX', REPLICATION_AGES, first, '+', 'LIMIT', 0, 1)[1]
-    if not oldest then
-      return frame(reply)
-    end
-    local by, rest = split(oldest)
-    reply[#reply + 1] = by
-    reply[#reply + 1] = tostring(redis.call('ZCARD', REPLICATIONS_OF .. by))
-    reply[#reply + 1] = tostring(
-      redis.call('ZLEXCOUNT', REPLICATION_FAILING, '[' .. by .. '\0', '(' .. by .. '\1'))
-    reply[#reply + 1] = string.sub(rest, 1, 16)
-    first = '[' .. by .. '\1'
-  end
-end
-
 return reads[ARGV[2]](ARGV[3], ARGV[4], ARGV[5], ARGV[6])

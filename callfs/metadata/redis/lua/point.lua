@@ -133,8 +133,6 @@ function reads.statistics()
   end
   counts[5] = tostring(redis.call('HLEN', LINKS))
   counts[6] = tostring(redis.call('HLEN', GARBAGE))
-  counts[7] = tostring(redis.call('HLEN', REPLICATIONS))
-  counts[8] = tostring(redis.call('ZLEXCOUNT', REPLICATION_TARGETS, '[shards', '(shardt'))
   return frame(counts)
 end
 

@@ -48,11 +48,10 @@ function questions.inode()
   return frame({path, record}), path .. '\0' .. string.sub(record, 17, 28)
 end
 
--- Return whether a node holds copies, whether queued replications involve it, and how much garbage is on its disk.
+-- Return whether a node holds copies, and how much garbage is on its disk.
 function questions.holdings()
-  local id, place = take(), take()
-  local waiting = redis.call('EXISTS', REPLICATIONS_OF .. id) + (second_part(REPLICATION_TARGETS, place) and 1 or 0)
-  local answer = redis.call('EXISTS', BLOBS .. place) .. ' ' .. waiting .. ' ' .. redis.call('ZCARD', GARBAGE_OF .. place)
+  local place = take()
+  local answer = redis.call('EXISTS', BLOBS .. place) .. ' ' .. redis.call('ZCARD', GARBAGE_OF .. place)
   return answer, answer
 end
 
@@ -64,11 +63,6 @@ function questions.condemned()
     end
   end
   return answer, answer
-end
-
-function questions.replication()
-  local record = redis.call('HGET', REPLICATIONS, take()) or ''
-  return record, record
 end
 
 function questions.link()
@@ -140,7 +134,7 @@ end
 
 -- Return whether the store contains only the root.
 function questions.empty()
-  local others = redis.call('EXISTS', CHILDREN .. ROOT, CHILDREN .. REMOVED, LINKS, GARBAGE, CONDEMNED, INSTANCES, REPLICATIONS)
+  local others = redis.call('EXISTS', CHILDREN .. ROOT, CHILDREN .. REMOVED, LINKS, GARBAGE, CONDEMNED, INSTANCES)
   local answer = others == 0 and '1' or '0'
   return answer, answer
 end

@@ -4,8 +4,8 @@
 -- reads the saved key in place of the current one. Both work by replacing `redis`, which is a local variable in
 -- these scripts. The exported part of the record table is saved in advance, because every command changes the rest.
 --
--- A snapshot counts the commands that honored it. If the store counted more, the snapshot expired or a node of an
--- older version made a change, and the export fails.
+-- A snapshot counts the commands that honored it. If the store counted more, the snapshot has expired, and the
+-- export fails.
 
 local SNAPSHOTS = base .. 'snapshots'          -- sorted by expiry time: snapshot id
 local HONORED = base .. 'snapshots:honored'    -- hash: snapshot id -> number of commands
@@ -60,8 +60,7 @@ local function honor_snapshots()
   for name in string.gmatch('DEL UNLINK SET SETRANGE HSET HDEL HINCRBY ZADD ZREM ZREMRANGEBYLEX', '%S+') do
     writes[name] = true
   end
-  for _, key in ipairs({INODE, CHILDREN, CONTENT, LINKS, LINK_EXPIRY, GARBAGE, CONDEMNED, CONDEMNED_AT,
-                        REPLICATIONS, REPLICATION_AGES, INSTANCES}) do
+  for _, key in ipairs({INODE, CHILDREN, CONTENT, LINKS, LINK_EXPIRY, GARBAGE, CONDEMNED, CONDEMNED_AT, INSTANCES}) do
     exported[key] = true
   end
   intercept_keys(function(command, key, field)

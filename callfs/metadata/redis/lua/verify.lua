@@ -209,24 +209,6 @@ function lists.blobs(member)
   found('the blob %s is in the blob index of %s, but no file references it there', blob_id, ARGV[5])
 end
 
-function lists.replications(age)
-  local _, rest = split(age)
-  local blob_id = string.sub(rest, 18)
-  local record = redis.call('HGET', REPLICATIONS, blob_id)
-  local entry = record and replication_in(record)
-  local inode = entry and redis.call('GET', INODE .. from_hex(entry.inode))
-  local first = inode and copies_of(parse(inode).blob)[1]
-  if not first or first.id ~= blob_id then
-    found("the blob %s is queued for replication, but isn't the primary copy of any file", blob_id)
-    return
-  end
-  local failing = is_member(REPLICATION_FAILING, entry.by .. '\0' .. blob_id)
-  if age ~= age_of(blob_id, entry) or not is_member(REPLICATIONS_OF .. entry.by, blob_id)
-    or not is_member(REPLICATION_TARGETS, entry.place .. '\0' .. blob_id) or failing ~= (entry.attempts > 0) then
-    found('the replication queue indexes are inconsistent for the blob %s', blob_id)
-  end
-end
-
 function lists.links(hash)
   local link = redis.call('HGET', LINKS, hash)
   local _, inode_id, _, at = struct.unpack('>c24Hc0Hc0', link or string.rep('\0', 28))
@@ -244,7 +226,7 @@ local function check_list()
     page = redis.call('ZRANGE', LINK_EXPIRY, first, first + limit - 1)
     resume_at = tostring(first + #page)
   else
-    page = page_after(what == 'blobs' and BLOBS .. ARGV[5] or REPLICATION_AGES, from, limit)
+    page = page_after(BLOBS .. ARGV[5], from, limit)
     resume_at = page[#page]
   end
   for _, member in ipairs(page) do
@@ -260,11 +242,6 @@ if what == 'tree' and from == '' and ARGV[5] == '' then
   end
 elseif what == 'links' and from == '' and redis.call('HLEN', LINKS) ~= redis.call('ZCARD', LINK_EXPIRY) then
   found('the link expiry index is incomplete')
-elseif what == 'replications' and from == '' then
-  local count = redis.call('HLEN', REPLICATIONS)
-  if redis.call('ZCARD', REPLICATION_AGES) ~= count or redis.call('ZCARD', REPLICATION_TARGETS) ~= count then
-    found('the replication queue indexes are incomplete')
-  end
 end
 local resume_at, parts
 if what == 'tree' or what == 'removed' then

@@ -70,7 +70,9 @@ CREATE TABLE links (
     created_by TEXT    NOT NULL,
     created_at INTEGER NOT NULL,
     expires_at INTEGER NOT NULL,
-    used_at    INTEGER
+    used_at    INTEGER,
+    -- What the link allows beyond a single download of a file, as a JSON object.
+    terms      TEXT
 ) STRICT, WITHOUT ROWID;
 CREATE INDEX links_by_inode ON links (inode_id);
 CREATE INDEX links_by_expiry ON links (expires_at);
@@ -100,17 +102,5 @@ CREATE TABLE instances (
     last_seen_at INTEGER NOT NULL
 ) STRICT, WITHOUT ROWID;
 
--- The replication queue: primary copies that need another replica. The node made_by creates it at the placement
--- (kind, instance_id). An entry is deleted in the same transaction that makes it unnecessary.
-CREATE TABLE replications (
-    blob_id     TEXT    NOT NULL PRIMARY KEY,
-    inode_id    ANY     NOT NULL UNIQUE REFERENCES inodes (id),
-    kind        TEXT    NOT NULL,
-    instance_id TEXT,
-    made_by     TEXT    NOT NULL,
-    queued_at   INTEGER NOT NULL,
-    due_at      INTEGER NOT NULL,
-    attempts    INTEGER NOT NULL,
-    CHECK ((kind = 'localfs') = (instance_id IS NOT NULL))
-) STRICT, WITHOUT ROWID;
-CREATE INDEX replications_by_node ON replications (made_by, due_at, blob_id);
+-- The record table; see callfs/metadata/records.py.
+CREATE TABLE records (key TEXT NOT NULL PRIMARY KEY, value BLOB NOT NULL) STRICT, WITHOUT ROWID;

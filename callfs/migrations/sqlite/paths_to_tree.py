@@ -18,9 +18,6 @@ from callfs.metadata.sqlite.statements import ADD_TOP
 from callfs.metadata.upgrade_progress import UpgradeProgress
 from callfs.runtime.durable_files import sync_path
 
-FORMAT_1 = 3
-"""The ``user_version`` of a format 1 database."""
-
 _PROGRESS_INTERVAL_ROWS = 10_000
 
 _COPY_STATEMENTS = (
@@ -42,23 +39,22 @@ _COPY_STATEMENTS = (
     "INSERT INTO main.sqlite_sequence (name, seq) SELECT name, seq FROM old.sqlite_sequence",
     "INSERT INTO main.condemned SELECT * FROM old.condemned",
     "INSERT INTO main.instances SELECT * FROM old.instances",
-    """INSERT INTO main.replications SELECT blob_id, packed(inode_id), kind, instance_id, made_by,
-    queued_at, due_at, attempts FROM old.replications""",
 )
-_VERIFIED_TABLES = ("inodes", "blobs", "links", "garbage", "condemned", "instances", "replications")
+_VERIFIED_TABLES = ("inodes", "blobs", "links", "garbage", "condemned", "instances")
 _EXTRA_TABLES = """SELECT type, name, sql FROM old.sqlite_schema
     WHERE sql IS NOT NULL AND name NOT LIKE 'sqlite_%' AND tbl_name NOT IN (SELECT name FROM main.sqlite_schema)
-    ORDER BY type DESC"""
-"""Selects the extra tables of a Raft state database, ordered so that tables precede their indexes."""
+    ORDER BY type DESC, rowid"""
+"""Selects the replication queue and the extra tables of a Raft state. Tables precede their indexes."""
 
 
-def upgrade(old: Path, new: Path, schema: str) -> None:
+def copy(old: Path, new: Path, schema: str, finish: Callable[[sqlite3.Connection], None]) -> None:
     """
     Durably copy the contents of a format 1 database into a new database.
 
     :param old: the source, which must have no write-ahead log. It is not modified.
     :param new: the destination. A file left there by an interrupted upgrade is removed.
     :param schema: the SQL that creates all tables and marks the database.
+    :param finish: called with the new database before the commit.
     :raises sqlite3.Error: the disk failed or is full. The new file has been removed.
     :raises OSError: likewise.
     """
@@ -68,6 +64,8 @@ def upgrade(old: Path, new: Path, schema: str) -> None:
         connection = sqlite3.connect(new, isolation_level=None)
         try:
             _write(connection, old, schema)
+            finish(connection)
+            connection.execute("COMMIT")
         finally:
             connection.close()
         sync_path(new)
@@ -116,7 +114,6 @@ def _write(connection: sqlite3.Connection, old: Path, schema: str) -> None:
             raise sqlite3.DatabaseError(
                 f"copying {before} rows of {table} produced {after} rows; the database is damaged"
             )
-    connection.execute("COMMIT")
 
 
 def _pack_with_progress(total: int) -> Callable[[str], bytes | str]:

@@ -1,0 +1,1 @@
+"""Upgrades the tables of a PostgreSQL store. ``upgrade`` runs the scripts in ``schema/``."""
