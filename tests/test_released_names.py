@@ -1,11 +1,14 @@
 """
-Programs written against a release keep working: URLs, commands, configurations, dashboards and alerts.
+Programs that follow the manual of the previous release keep working: URLs, commands, configurations and alerts.
 
-``tests/data/format-*/names.json`` lists the names of each release. Names may be added, but never removed.
+``names.json`` in the newest sample lists the names of that release. Those that its manual does not show can change
+freely: the routes between nodes, the files of the web pages, and the log events that it does not mention.
 """
 
 import inspect
 import json
+import re
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -15,23 +18,25 @@ from callfs import client
 from callfs.cli import main
 from callfs.config.schema import VALUE_TYPES
 from callfs.config.sources import Origin
+from callfs.migrations.config import REMOVED
 from tests.releases.names import client_functions, defaults, routes, s3_operations
 from tests.support.published_names import Source, classes, commands
+from tests.support.releases import PREVIOUS_RELEASE, REVISIONS
 
-RELEASES = {
-    path.parent.name: json.loads(path.read_text())
-    for path in sorted(Path(__file__).parent.glob("data/*/names.json"))
+NAMES = json.loads(max(Path(__file__).parent.glob("data/*/names.json")).read_text())
+NAMES["routes"] = {
+    route: parameters
+    for route, parameters in NAMES["routes"].items()
+    if not re.search(" /(v1/internal|page)/", route)
 }
+
+WITHDRAWN = set()
+"""The metrics and events that the manual shows, but that are gone. The changelog has the upgrade step of each."""
 
 
 def released(kind):
-    """Parametrize a test with every released name of one kind and its details, once for all releases that agree."""
-    cases = {}
-    for release, names in RELEASES.items():
-        for name, before in names.get(kind, {}).items():
-            if (name, before) not in cases.values():
-                cases[f"{release}-{name}"] = name, before
-    return pytest.mark.parametrize(("name", "before"), cases.values(), ids=cases)
+    """Parametrize a test with every released name of one kind and its details."""
+    return pytest.mark.parametrize(("name", "before"), NAMES[kind].items(), ids=NAMES[kind])
 
 
 @pytest.fixture(scope="module")
@@ -42,26 +47,31 @@ def source() -> Source:
 
 def test_metrics(source):
     """Each metric keeps its name and its labels."""
-    metrics = source.metrics()
-    for names in RELEASES.values():
-        assert names["metrics"].items() <= metrics.items()
+    promised = {name: labels for name, labels in NAMES["metrics"].items() if name not in WITHDRAWN}
+    now = source.metrics()
+    assert {name: now.get(name) for name in promised} == promised
 
 
+@pytest.mark.tools
 def test_log_events(source):
-    """Each event is still logged under its name."""
-    assert {event for names in RELEASES.values() for event in names["events"]} <= set(source.events())
+    """Each event that the manual mentions is still logged under its name."""
+    command = ["git", "grep", "-hIow", r"[a-z0-9_]*", REVISIONS[PREVIOUS_RELEASE], "--", "docs", "README.rst"]
+    words = set(subprocess.check_output(command, cwd=Path(__file__).parents[1], text=True).split())
+    shown = words.intersection(NAMES["events"])
+    assert "ready" in shown
+    assert shown - WITHDRAWN - set(source.events()) == set()
 
 
 @released("configuration")
 def test_configuration(name, before):
-    """Each setting still exists and accepts the same enumerated values."""
+    """Each setting is still accepted, with the same enumerated values."""
     for word in before:
         given = word.replace("empty", "")
         assert VALUE_TYPES[name].check(name, given, Origin("config.yaml", Path("/"), Path.read_text)) in (
             given,
             None,
         )
-    assert name in VALUE_TYPES
+    assert name in VALUE_TYPES or name in REMOVED
 
 
 def test_the_signatures_of_the_client_can_be_inspected():
@@ -75,10 +85,8 @@ def test_the_signatures_of_the_client_can_be_inspected():
 
 def test_defaults():
     """A configuration that omits a setting keeps its meaning."""
-    now = defaults()
-    for release, names in RELEASES.items():
-        before = names.get("defaults", {})
-        assert {key: now[key] for key in before} == before, release
+    now, before = defaults(), {key: value for key, value in NAMES["defaults"].items() if key not in REMOVED}
+    assert {key: now[key] for key in before} == before
 
 
 @released("commands")
