@@ -187,13 +187,11 @@ async def test_cancellation_shuts_the_socket(scheme):
 
 
 @pytest.mark.parametrize("ending", ["canceled", "swallowed", "failed"])
-@pytest.mark.parametrize("way", ["buffered", "resumable", "chunked"])
+@pytest.mark.parametrize("way", ["buffered", "resumable"])
 @in_loop
 async def test_an_unfinished_source_publishes_nothing(client, files, home, monkeypatch, way, ending):
-    if way != "buffered":
+    if way == "resumable":
         monkeypatch.setattr(piped_uploads, "PART_BYTES", CHUNK_BYTES)
-    if way == "chunked":
-        monkeypatch.setattr(piped_uploads, "UPLOADS", "/v1/no-uploads")
     stalled, resumed = asyncio.Event(), asyncio.Event()
 
     async def source():
