@@ -2,14 +2,15 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Protocol
+from typing import Any, Protocol
 
 import msgspec
 from twisted.internet.defer import Deferred
 from zope.interface import Attribute, Interface
 
 from callfs.cluster.command_envelope import Request
-from callfs.errors import CannotTakePart
+from callfs.cluster.log.file import LogFile, StoredLog
+from callfs.errors import CannotTakePart, MetadataUnavailable
 from callfs.raft.membership import Member, Membership
 from callfs.raft.types import SnapshotMeta, Status
 
@@ -306,6 +307,30 @@ class ISpeculativeStateMachine(IStateMachine):
         """Return whether nothing on this node depends on these steps, other than their callers and reads."""
 
 
+class IMigration(Interface):
+    """The upgrade of a log and a state that have another format. A node takes no part in Raft until it is done."""
+
+    def run(log: LogFile, stored: StoredLog, in_thread: Callable[..., Deferred[Any]]) -> Deferred[StoredLog]:
+        """
+        Wait for the other nodes, and upgrade the open log and the closed state.
+
+        :param in_thread: runs a blocking function. The node closes the log only after that has returned.
+        :return: the new content of the log.
+        :raises callfs.errors.CannotTakePart: the files cannot be used.
+        """
+
+    def unavailable() -> MetadataUnavailable:
+        """Return the error for requests while :meth:`run` is in progress."""
+
+    def handle_request(peer: PeerIdentity, payload: bytes, stored: StoredLog, has_state: bool) -> Deferred[bytes]:
+        """
+        Respond to a peer that is being upgraded. This node's own upgrade may have ended long ago.
+
+        :param stored: the log as this node has opened or upgraded it.
+        :param has_state: whether this node takes part in Raft, and has applied any entry.
+        """
+
+
 class Receiver(Protocol):
     """The callbacks that a transport invokes."""
 
@@ -382,6 +407,7 @@ __all__ = [
     "Applied",
     "ChangeRefused",
     "ClusterStatus",
+    "IMigration",
     "IReplicator",
     "ISnapshot",
     "ISpeculativeStateMachine",

@@ -16,6 +16,7 @@ from callfs.cluster.interfaces import (
     Applied,
     ChangeRefused,
     ClusterStatus,
+    IMigration,
     IReplicator,
     IStateMachine,
     ITransport,
@@ -25,11 +26,11 @@ from callfs.cluster.log.file import LogUnusable, StoredLog
 from callfs.cluster.log.writer import DiskLog
 from callfs.cluster.member import ClusterMember
 from callfs.cluster.metrics import ClusterObserver
-from callfs.cluster.rpc_messages import Changed, Join, Remove, RpcRequest, Transfer
+from callfs.cluster.rpc_messages import MIGRATION_PREFIX, Changed, Join, Remove, RpcRequest, Transfer
 from callfs.cluster.settings import ClusterSettings
 from callfs.cluster.transport.connection import RequestDeclined
-from callfs.errors import InsufficientStorage, MetadataUnavailable, PayloadTooLarge
-from callfs.formats import FORMAT
+from callfs.errors import CannotTakePart, InsufficientStorage, MetadataUnavailable, PayloadTooLarge
+from callfs.formats import FORMAT, is_current
 from callfs.ids import TokenBytes, new_store_id
 from callfs.raft.core import Core
 from callfs.raft.membership import Membership
@@ -66,6 +67,7 @@ class RaftNode:
         after a disk failure or an unsupported entry. The node then stops participating, and the process should
         exit.
     :param reserve: reserved space in the log's directory, which is released when the disk is full.
+    :param migration: the upgrade for a log of an earlier format, or ``None`` to refuse such a log.
     """
 
     _log = Logger()
@@ -85,6 +87,7 @@ class RaftNode:
         observer: ClusterObserver,
         on_failed: Callable[[str], None],
         reserve: SpaceReserve | None = None,
+        migration: IMigration | None = None,
     ) -> None:
         self._settings = settings
         self._reactor = reactor
@@ -104,6 +107,8 @@ class RaftNode:
             in_thread=lambda function, *args: deferToThreadPool(reactor, pool, function, *args),
             observer=observer,
         )
+        self._migration = migration
+        self._is_migrating = False
         self._stored: StoredLog | None = None
         self._cluster_id = ""
         self._formation: ClusterFormation | None = None
@@ -120,6 +125,8 @@ class RaftNode:
         """
         Open the log and the state machine, and start participating. A bootstrap first waits for all initial nodes.
 
+        A log of an earlier format is upgraded in the background, because that may wait for other nodes.
+
         :param wait_for_space: whether to wait, instead of failing, while the disk is full or read-only.
         :raises callfs.cluster.log.file.LogUnusable: the log cannot be used, or is inconsistent with the state
             machine.
@@ -127,21 +134,58 @@ class RaftNode:
         :raises callfs.cluster.bootstrap.BootstrapFailed: a cluster cannot be formed from the configured nodes.
         :raises twisted.internet.error.CannotListenError: the address is in use.
         """
-        self._starting = Deferred.fromCoroutine(self._start(wait_for_space))
-        return self._starting
+        starting = self._starting = Deferred.fromCoroutine(self._start(wait_for_space))
+        return starting.addCallback(self._migrate_if_needed)
 
     async def _start(self, wait_for_space: bool) -> None:
         await self._shielded(self._space.prepare())
         stored = self._stored = await self._space.open_with_retry(self._open_log, wait_for_space)
         self._cluster_id = stored.cluster_id
+        if is_current(stored.format):
+            await self._take_part(stored, wait_for_space)
+        elif self._migration is None:
+            raise LogUnusable(f"the raft log in {self._disk_log.directory} needs an upgrade: start the daemon once")
+        else:
+            self._is_migrating = True
+            await self._listen()
+
+    def _migrate_if_needed(self, _started: None) -> None:
+        if self._is_migrating and self._stopping is None:
+            self._starting = Deferred.fromCoroutine(self._migrate())
+
+    async def _migrate(self) -> None:
+        assert self._migration is not None
+        assert self._stored is not None
+
+        def in_thread(function: Callable[..., Any], *args: Any) -> Deferred[Any]:
+            return self._shielded(deferToThreadPool(self._reactor, self._pool, function, *args))
+
+        try:
+            self._stored = await self._migration.run(self._disk_log.file, self._stored, in_thread)
+            await self._take_part(self._stored, wait_for_space=True)
+        except CancelledError:
+            pass
+        except CannotTakePart as error:
+            self._halt(str(error))
+        except Exception:
+            self._log.failure("the upgrade of the metadata failed", event="raft_takeover_failed")
+            self._halt("the upgrade of the metadata failed: see the log")
+        finally:
+            self._is_migrating = False
+
+    async def _listen(self) -> None:
+        if not self._transport_started:
+            self._transport_started = True
+            await self._transport.start(self._identity, self)
+
+    async def _take_part(self, stored: StoredLog, wait_for_space: bool) -> None:
         meta = await self._space.open_with_retry(self._open_state, wait_for_space)
         await self._shielded(self._space.begin())
         try:
             saved = reconcile_with_state(stored.saved, meta)
         except ValueError as error:
             raise self._inconsistent(f"the state of this raft node is older than its log ({error})") from error
-        self._transport_started = True
-        await self._transport.start(self._identity, self)
+        await self._listen()
         bootstrapping = self._settings.bootstrap and not self._cluster_id and saved == PersistedState()
         if bootstrapping:
             saved = await self._bootstrap()
@@ -301,7 +345,7 @@ class RaftNode:
         """
         member = self._member
         if member is None or self._stored is None:
-            raise MetadataUnavailable(_NOT_FORMED)
+            raise self._not_started()
         return ClusterStatus(
             cluster_id=self._cluster_id,
             disk_id=self._stored.identity.disk_id,
@@ -343,7 +387,12 @@ class RaftNode:
     def _active_member(self) -> ClusterMember | MetadataUnavailable:
         if self._stopped_because:
             return MetadataUnavailable(_STOPPED, 60)
-        return self._member or MetadataUnavailable(_NOT_FORMED)
+        return self._member or self._not_started()
+
+    def _not_started(self) -> MetadataUnavailable:
+        if self._is_migrating and self._migration is not None:
+            return self._migration.unavailable()
+        return MetadataUnavailable(_NOT_FORMED)
 
     # Receiver, called by the transport
 
@@ -395,7 +444,15 @@ class RaftNode:
 
     def handle_request(self, peer: PeerIdentity, payload: bytes) -> Deferred[bytes]:
         """Respond to a peer's request."""
+        if payload.startswith(MIGRATION_PREFIX):
+            return self._handle_migration_request(peer, payload)
         member = self._active_member()
         if isinstance(member, Exception) or not self._cluster_id or peer.cluster_id != self._cluster_id:
             return fail(RequestDeclined("not_leader"))
         return member.handle_request(peer, payload)
+
+    def _handle_migration_request(self, peer: PeerIdentity, payload: bytes) -> Deferred[bytes]:
+        if self._migration is None or self._stored is None or not self._cluster_id:
+            return fail(RequestDeclined("unknown"))
+        has_state = self._member is not None and self._member.core.applied_index > 0
+        return self._migration.handle_request(peer, payload, self._stored, has_state)

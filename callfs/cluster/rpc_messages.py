@@ -9,6 +9,9 @@ from callfs.raft.types import SnapshotMeta
 CHUNK_BYTES = 256 * 1024
 """The size of a snapshot chunk. A heartbeat on the same connection is delayed by at most one chunk."""
 
+MIGRATION_PREFIX = b"\xc1"
+"""The first byte of a request for :class:`callfs.cluster.interfaces.IMigration`. MessagePack never uses it."""
+
 
 class _Value(msgspec.Struct, frozen=True, array_like=True):
     pass

@@ -29,9 +29,11 @@ from callfs.metadata.raft.state_machine import MetadataState
 from callfs.metadata.raft.store import RecentStore, ReplicatedStore
 from callfs.metadata.sqlite.readers import Lookups
 from callfs.metadata.sqlite.store import SqliteStore
+from callfs.migrations.raft.takeover import Takeover
 from callfs.raft.types import MAX_LOG_BYTES
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.disk_space import SpaceReserve
+from callfs.runtime.failpoints import Failpoint, no_failpoint
 from callfs.telemetry.metrics import Metrics
 
 _MAX_LOG_BYTES_WITH_INLINE_CONTENT = 32 * 2**20
@@ -81,6 +83,8 @@ def build_membership(
     failed: Callable[[str], None],
     keys: Keyring,
     on_damaged_content: Callable[[Sequence[str]], None],
+    may_upgrade: bool = False,
+    failpoint: Failpoint = no_failpoint,
 ) -> Membership:
     """
     Build the Raft member that the configuration describes, without opening anything.
@@ -89,6 +93,8 @@ def build_membership(
     :param internal_secrets: returns the current secrets. It is called for every handshake.
     :param failed: called with a message for the operator if the running member cannot continue.
     :param on_damaged_content: see :class:`MetadataState`, also for ``keys``.
+    :param may_upgrade: whether to upgrade files of an earlier format, which only the daemon does.
+    :param failpoint: called at the named steps of that upgrade.
     :raises callfs.errors.CannotTakePart: the ``raft.tls_*`` files are unusable.
     """
     raft = config.raft
@@ -111,6 +117,28 @@ def build_membership(
     )
     settings = _settings(config)
     tls = _tls(raft, settings)
+    transport = PeerTransport(
+        raft.bind_addr,
+        reactor=reactor,
+        secrets=internal_secrets,
+        token_bytes=secrets.token_bytes,
+        random=random.SystemRandom().random,
+        observer=observer,
+        timing=LinkTiming(idle_seconds=max(LinkTiming().idle_seconds, 2 * raft.election_timeout)),
+        tls=tls,
+        dual_stack=dual_stack(),
+    )
+    takeover = Takeover(
+        settings,
+        transport,
+        reactor=reactor,
+        pool=pool,
+        random=random.SystemRandom(),
+        new_parts=lambda: {LOCKS: LockTable()},
+        keys=keys,
+        token_bytes=token_bytes,
+        failpoint=failpoint,
+    )
     node = RaftNode(
         settings,
         reactor=reactor,
@@ -123,23 +151,14 @@ def build_membership(
             monotonic=reactor.seconds,
         ),
         state=state,
-        transport=PeerTransport(
-            raft.bind_addr,
-            reactor=reactor,
-            secrets=internal_secrets,
-            token_bytes=secrets.token_bytes,
-            random=random.SystemRandom().random,
-            observer=observer,
-            timing=LinkTiming(idle_seconds=max(LinkTiming().idle_seconds, 2 * raft.election_timeout)),
-            tls=tls,
-            dual_stack=dual_stack(),
-        ),
+        transport=transport,
         wall_clock=now,
         random=random.SystemRandom(),
         token_bytes=token_bytes,
         observer=observer,
         on_failed=failed,
         reserve=SpaceReserve(raft.data_dir / "reserve"),
+        migration=takeover if may_upgrade else None,
     )
     return Membership(
         raft=node,

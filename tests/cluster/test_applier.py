@@ -35,8 +35,6 @@ class Machine:
     :ivar patient: what it says of whether steps can wait.
     """
 
-    command_version = 1
-
     def __init__(self) -> None:
         self.asked: list[tuple[str, list[int]]] = []
         self.contains = 0
@@ -80,9 +78,9 @@ def outcome_of(step: Step) -> Outcome:
     return None if step.request is None else b"%d of %d" % (step.index, step.term)
 
 
-def command(index: int, term: int = 1, version: int = 1) -> Entry:
+def command(index: int, term: int = 1) -> Entry:
     """An entry of the log."""
-    data = encode_request(Request(2, index, index, 0, version, b"do it"))
+    data = encode_request(Request(2, index, index, 0, b"do it"))
     return Entry(index, term, EntryKind.COMMAND, data)
 
 
@@ -216,10 +214,10 @@ class TestSpeculation(ApplierCase):
 
     def test_not_understood(self) -> None:
         """An entry that this program doesn't know stops the node when it is committed, not before."""
-        self.expect(command(1, version=2))
+        self.expect(Entry(1, 1, EntryKind.COMMAND, b"no request"))
         assert (self.machine.asked, self.reports) == ([], [])
-        self.applier.add([command(1, version=2)])
-        assert "install the newer version" in self.reports[0]
+        self.applier.add([Entry(1, 1, EntryKind.COMMAND, b"no request")])
+        assert "isn't understood" in self.reports[0]
 
     def test_a_full_disk_after_the_answer(self) -> None:
         """What was told holds where the disk is full then: it is applied when there is room, and told once."""
@@ -323,8 +321,8 @@ class TestPuttingOff(ApplierCase):
         self.add_unawaited(command(1))
         assert self.machine.asked == [("apply", [1])]
         self.setUp()
-        self.add_unawaited(command(1, version=2))
-        assert "install the newer version" in self.reports[0]
+        self.add_unawaited(Entry(1, 1, EntryKind.COMMAND, b"no request"))
+        assert "isn't understood" in self.reports[0]
 
     def test_drained(self) -> None:
         """Who waits until all is applied doesn't wait for the moment to pass."""
@@ -346,7 +344,6 @@ class TestPuttingOff(ApplierCase):
 
         @implementer(IStateMachine)
         class Plain:
-            command_version = 1
             apply = self.machine.apply
 
         self.applier = self.applier_of(Plain())

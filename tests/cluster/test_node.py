@@ -377,20 +377,6 @@ class BothWays(ClusterCase):
         await leader.node.join(follower.node_id, follower.address)
         await until(lambda: follower.node_id in leader.membership().voters, "a voter again")
 
-    async def test_a_newer_command_waits_for_all_members(self) -> None:
-        """A newer kind of command is refused until every member has announced that it knows it."""
-        cluster = await self.formed(apply_timeout_seconds=2.0)
-        for place in cluster.places.values():
-            assert isinstance(await failure(place.node.propose(b"new", 2)), MetadataUnavailable)
-        for place in cluster.places.values():
-            await place.node.stop()
-            place.command_version = 2
-            place.options = {**place.options, "bootstrap": False}
-            await place.start()
-        leader = await cluster.leader()
-        await until(lambda: {member.version for member in leader.membership().members} == {2}, "announced versions")
-        await leader.node.propose(b"new", 2)
-
     async def test_a_node_with_new_addresses_announces_them(self) -> None:
         """The address of a node's API travels with the membership, also when it changes."""
         cluster = await self.formed()
@@ -449,21 +435,6 @@ class BothWays(ClusterCase):
         await until(lambda: follower.failures, "the end of the node")
         assert self.flushLoggedErrors(ZeroDivisionError)
         assert follower.node.status().stopped_because == follower.failures[0]
-
-    async def test_a_command_of_an_unknown_kind_stops_the_node(self) -> None:
-        """A node that meets a command that is newer than its program stops rather than guess."""
-        cluster = self.make()
-        for place in cluster.places.values():
-            place.command_version = 2
-        await cluster.form()
-        leader, follower = await cluster.leader_and_follower()
-        await follower.node.stop()
-        await leader.node.propose(b"new", 2)
-        follower.command_version = 1
-        await follower.start()
-        await until(lambda: follower.failures, "the end of the older program")
-        assert "install the newer version" in follower.failures[0]
-        assert follower.state.values == []
 
     async def test_a_wiped_node_is_told_of(self) -> None:
         """The leader says that a member answers from another disk than it joined with."""

@@ -23,14 +23,12 @@ class ProposalsTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.clock = Clock()
         self.index = 0
-        self.version = 1
         self.observer = Recording()
         self.proposals = Proposals(
             monotonic=self.clock.seconds,
             wall_clock=lambda: 1_000_000,
             token_bytes=secrets.token_bytes,
             timeout_seconds=TIMEOUT,
-            version=lambda: self.version,
             observer=self.observer,
             wake=lambda: None,
         )
@@ -52,9 +50,9 @@ class ProposalsTests(SynchronousTestCase):
         self.proposals.appended(proposal, LogPosition(1, self.index + 1))
         return self.apply(request, b"")
 
-    def proposed(self, command: bytes = b"x", version: int = 1) -> tuple[Deferred[Applied], Proposal, Request]:
+    def proposed(self, command: bytes = b"x") -> tuple[Deferred[Applied], Proposal, Request]:
         """A command that was handed out."""
-        deferred = self.proposals.propose(command, version)
+        deferred = self.proposals.propose(command)
         taken = self.take()
         if taken[0][1].client == 0:
             self.proposals.appended(taken[0][0], LogPosition(1, self.index + 1))
@@ -66,7 +64,7 @@ class ProposalsTests(SynchronousTestCase):
 
     def test_a_client_is_made_before_its_first_command(self) -> None:
         """The number of the client is the place of the entry that made it."""
-        self.proposals.propose(b"x", 1)
+        self.proposals.propose(b"x")
         client = self.register()
         [(_, request)] = self.take()
         assert (request.client, request.sequence, request.lowest) == (client, 1, 1)
@@ -75,7 +73,7 @@ class ProposalsTests(SynchronousTestCase):
         """Entries of others, and of other commands, answer nobody."""
         deferred, proposal, request = self.proposed()
         self.proposals.appended(proposal, LogPosition(1, 3))
-        self.apply(Request(99, request.sequence, 1, 1, 1, b"x"), b"another client's")
+        self.apply(Request(99, request.sequence, 1, 1, b"x"), b"another client's")
         self.assertNoResult(deferred)
         index = self.apply(request, b"mine")
         assert self.successResultOf(deferred) == Applied(index, b"mine")
@@ -246,34 +244,6 @@ class ProposalsTests(SynchronousTestCase):
         self.proposals.expire()
         self.failureResultOf(deferred, InsufficientStorage)
 
-    def test_a_command_that_is_too_new_is_refused_at_once(self) -> None:
-        """Waiting wouldn't change it."""
-        deferred, proposal, request = self.proposed(version=2)
-        assert request.version == 2
-        self.proposals.refused(proposal, "TOO_NEW")
-        assert "upgrade" in str(self.failureResultOf(deferred, MetadataUnavailable).value)
-
-    def test_all_commands_have_the_version_of_the_cluster(self) -> None:
-        """One that was refused because that has changed goes again with the new one, under the same number."""
-        deferred, proposal, old = self.proposed()
-        self.version = 2
-        self.proposals.refused(proposal, "TOO_OLD")
-        self.proposals.retry()
-        [(_, new)] = self.take()
-        assert (old.version, new.version) == (1, 2)
-        assert (old.client, old.sequence) == (new.client, new.sequence)
-        self.assertNoResult(deferred)
-
-    def test_a_leader_that_lags_is_no_reason_to_give_up(self) -> None:
-        """All members know the version; the leader, or the next one, will have heard of that soon."""
-        self.version = 2
-        deferred, proposal, _ = self.proposed()
-        self.proposals.refused(proposal, "TOO_NEW")
-        self.assertNoResult(deferred)
-        self.proposals.retry()
-        [(again, _)] = self.take()
-        assert again is proposal
-
     def test_a_command_that_is_too_large_is_refused_at_once(self) -> None:
         """By that name, and not as a cluster that is too busy for it."""
         deferred, proposal, _ = self.proposed()
@@ -317,8 +287,8 @@ class ProposalsTests(SynchronousTestCase):
 
     def test_too_many_are_refused(self) -> None:
         """A bounded number waits."""
-        waiting = [self.proposals.propose(b"", 1) for _ in range(MAX_PENDING)]
-        self.failureResultOf(self.proposals.propose(b"", 1), MetadataUnavailable)
+        waiting = [self.proposals.propose(b"") for _ in range(MAX_PENDING)]
+        self.failureResultOf(self.proposals.propose(b""), MetadataUnavailable)
         self.proposals.close("the end")
         for deferred in waiting:
             self.failureResultOf(deferred, MetadataUnavailable)
@@ -326,8 +296,8 @@ class ProposalsTests(SynchronousTestCase):
     def test_closing_gives_everything_up(self) -> None:
         """Nobody is left waiting, and nobody begins to."""
         sent, _, _ = self.proposed()
-        due = self.proposals.propose(b"due", 1)
+        due = self.proposals.propose(b"due")
         self.proposals.close("the end")
         self.failureResultOf(sent, OutcomeUnknown)
         assert str(self.failureResultOf(due, MetadataUnavailable).value) == "the end"
-        self.failureResultOf(self.proposals.propose(b"", 1), MetadataUnavailable)
+        self.failureResultOf(self.proposals.propose(b""), MetadataUnavailable)

@@ -3,15 +3,13 @@
 import msgspec
 
 from callfs.cluster.command_envelope import Request, encode_request
-from callfs.cluster.rpc_handlers import propose_requests
+from callfs.cluster.rpc_handlers import propose_forwarded
 from callfs.cluster.rpc_messages import LogPosition, Refused
-from callfs.raft.membership import Membership
 from callfs.raft.messages import AppendResponse
 from callfs.raft.types import Write, bootstrap_write
 from tests.raft.cores import SETTINGS, Node, candidate_wins, membership
 
 THREE = bootstrap_write(membership("a", "b", "c"))
-"""They know version 1."""
 
 
 def leader(begin: Write = THREE, **limits: int) -> Node:
@@ -22,67 +20,37 @@ def leader(begin: Write = THREE, **limits: int) -> Node:
     return node
 
 
-def request(number: int, version: int = 1, command: bytes = b"x") -> bytes:
+def request(number: int, command: bytes = b"x") -> bytes:
     """The client's next."""
-    return encode_request(Request(2, number, 1, 1_000_000, version, command))
+    return encode_request(Request(2, number, 1, 1_000_000, command))
 
 
 def test_requests_get_places_in_their_order() -> None:
     """One after the other."""
     node = leader()
     requests = [request(number) for number in (1, 2, 3)]
-    assert propose_requests(node.core, requests) == [LogPosition(2, 3), LogPosition(2, 4), LogPosition(2, 5)]
+    assert propose_forwarded(node.core, requests) == [LogPosition(2, 3), LogPosition(2, 4), LogPosition(2, 5)]
     node.run()
     node.hear("b", AppendResponse(2, 5))
     assert node.commands() == requests
 
 
 def test_what_cannot_go_in_leaves_the_others_alone() -> None:
-    """No request at all, one that is too new for some member, one that is too large: each is refused by itself."""
+    """No request at all, or one that is too large: each is refused by itself."""
     node = leader(max_entry_bytes=200)
     requests = [
         request(1),
         b"no request",
         request(2),
-        request(3, version=2),
         request(4, command=b"x" * 200),
         request(5),
     ]
-    assert propose_requests(node.core, requests) == [
+    assert propose_forwarded(node.core, requests) == [
         LogPosition(2, 3),
         Refused("MALFORMED"),
         LogPosition(2, 4),
-        Refused("TOO_NEW"),
         Refused("TOO_LARGE"),
         LogPosition(2, 5),
-    ]
-
-
-def test_older_rules_have_ended_for_good() -> None:
-    """Once all members know the newer ones, a command of an older version is refused; a client has no version."""
-    three = membership("a", "b", "c")
-    members = tuple(msgspec.structs.replace(member, version=2) for member in three.members)
-    node = leader(bootstrap_write(Membership(three.cluster_id, members)))
-    requests = [
-        request(1),
-        request(2, version=2),
-        request(3, version=3),
-        encode_request(Request(0, 0, 0, 1, 0, b"")),
-    ]
-    assert propose_requests(node.core, requests) == [
-        Refused("TOO_OLD"),
-        LogPosition(2, 3),
-        Refused("TOO_NEW"),
-        LogPosition(2, 4),
-    ]
-
-
-def test_own_requests_are_told_by_their_version() -> None:
-    """They needn't be read again."""
-    node = leader()
-    assert propose_requests(node.core, [request(1), request(2, version=2)], [1, 2]) == [
-        LogPosition(2, 3),
-        Refused("TOO_NEW"),
     ]
 
 
@@ -90,7 +58,7 @@ def test_a_busy_leader_refuses_the_rest() -> None:
     """From the first one that doesn't fit on."""
     node = leader(max_uncommitted_bytes=200)
     requests = [request(1), request(2, command=b"x" * 150), request(3), request(4)]
-    assert propose_requests(node.core, requests) == [
+    assert propose_forwarded(node.core, requests) == [
         LogPosition(2, 3),
         Refused("BUSY"),
         Refused("BUSY"),
@@ -100,5 +68,5 @@ def test_a_busy_leader_refuses_the_rest() -> None:
 
 def test_a_follower_refuses_all() -> None:
     """It isn't the leader."""
-    assert propose_requests(Node("b", THREE).core, [request(1), request(2)]) == [Refused("NOT_LEADER")] * 2
-    assert propose_requests(Node("b", THREE).core, []) == []
+    assert propose_forwarded(Node("b", THREE).core, [request(1), request(2)]) == [Refused("NOT_LEADER")] * 2
+    assert propose_forwarded(Node("b", THREE).core, []) == []

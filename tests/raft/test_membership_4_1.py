@@ -45,9 +45,6 @@ from tests.raft.cores import (
 )
 
 AB = membership("a", "b", learners=["c"])
-TWO_OF_VERSION_2 = Membership(
-    AB.cluster_id, tuple(msgspec.structs.replace(each, version=2) for each in membership("a", "b").members)
-)
 
 
 @pytest.mark.parametrize(
@@ -58,15 +55,13 @@ TWO_OF_VERSION_2 = Membership(
         (AB, AddLearner(member("c")), Refusal.UNCHANGED),
         (AB, AddLearner(Member("b", "another", "b:7000", "", True)), Refusal.OTHER_DISK),
         (AB, AddLearner(Member("d", "disk-d", "a:7000", "", True)), Refusal.ADDRESS_TAKEN),
-        (AB, UpdateMember("b", "another", version=2), Refusal.OTHER_DISK),
-        (AB, UpdateMember("x", "disk-x", version=2), Refusal.UNKNOWN_MEMBER),
+        (AB, UpdateMember("b", "another", api_endpoint="https://new"), Refusal.OTHER_DISK),
+        (AB, UpdateMember("x", "disk-x", api_endpoint="https://new"), Refusal.UNKNOWN_MEMBER),
         (AB, UpdateMember("b", "disk-b", api_endpoint="https://b"), Refusal.UNCHANGED),
         (AB, Promote("c"), membership("a", "b", "c")),
         (AB, Promote("b"), Refusal.UNCHANGED),
         (AB, Promote("x"), Refusal.UNKNOWN_MEMBER),
         (AB, Disown("x"), Refusal.UNKNOWN_MEMBER),
-        (TWO_OF_VERSION_2, AddLearner(member("c")), Refusal.TOO_OLD),
-        (TWO_OF_VERSION_2, UpdateMember("b", "disk-b", version=1), Refusal.TOO_OLD),
         (AB, RemoveMember("b"), membership("a", learners=["c"])),
         (AB, RemoveMember("c"), membership("a", "b")),
         (AB, RemoveMember("x"), Refusal.UNKNOWN_MEMBER),
@@ -79,11 +74,11 @@ def test_what_a_change_makes(before: Membership, change: MembershipChange, after
 
 
 def test_an_update_changes_what_it_names() -> None:
-    """Addresses and the version, the rest stays."""
-    update = UpdateMember("b", "disk-b", raft_address="new:1", api_endpoint="https://new", version=3)
+    """The addresses change, and the rest stays."""
+    update = UpdateMember("b", "disk-b", raft_address="new:1", api_endpoint="https://new")
     outcome = apply_change(AB, update)
     assert isinstance(outcome, Membership)
-    assert outcome.get("b") == Member("b", "disk-b", "new:1", "https://new", True, 3)
+    assert outcome.get("b") == Member("b", "disk-b", "new:1", "https://new", True)
     assert outcome.get("a") == AB.get("a")
 
 
@@ -103,26 +98,24 @@ def test_members_can_take_each_others_place() -> None:
 )
 def test_any_two_majorities_in_a_row_overlap(steps: list[tuple[int, str, int]]) -> None:
     """
-    Each change adds or removes one voter at most, which is why one server at a time is safe (figure 4.3). What all
-    members know never becomes less.
+    Each change adds or removes one voter at most, which is why one server at a time is safe (figure 4.3).
     """
     current = membership("a")
-    for kind, node_id, version in steps:
+    for kind, node_id, port in steps:
         change: MembershipChange
         match kind:
             case 0:
-                change = AddLearner(msgspec.structs.replace(member(node_id), version=version))
+                change = AddLearner(member(node_id))
             case 1:
                 change = Promote(node_id)
             case 2:
                 change = RemoveMember(node_id)
             case _:
-                change = UpdateMember(node_id, f"disk-{node_id}", version=version)
+                change = UpdateMember(node_id, f"disk-{node_id}", api_endpoint=f"https://{node_id}:{port}")
         outcome = apply_change(current, change)
         if isinstance(outcome, Membership):
             assert len(set(current.voters) ^ set(outcome.voters)) <= 1
             assert outcome.voters
-            assert outcome.version >= current.version
             current = outcome
     assert decode_membership(encode_membership(current)) == current
 

@@ -60,7 +60,7 @@ def test_a_new_leader_does_not_answer_before_its_first_commit() -> None:
 
 def test_a_pending_membership_change_needs_a_round() -> None:
     node = leader()
-    node.core.propose_membership(UpdateMember("c", disk_of("c"), version=2))
+    node.core.propose_membership(UpdateMember("c", disk_of("c"), api_endpoint="https://new"))
     assert not answers_at_once(node, sender("b"))
     node.hear("b", AppendResponse(2, 3))
     assert answers_at_once(node, sender("b"))

@@ -30,7 +30,7 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def _replay(seed: int, scenario: str | None, core: CoreFactory, trace: bool) -> int:
-    simulation = Simulation(seed, scenario or scenario_of(seed), core, print if trace else None)
+    simulation = Simulation(seed, scenario_of(seed, scenario), core, print if trace else None)
     outcome = simulation.run()
     print(
         f"seed {seed}, scenario {outcome.scenario}: {outcome.operations} answered requests, "
@@ -47,7 +47,7 @@ def _options(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--first", type=int, default=0, metavar="N", help="the first of them")
     parser.add_argument("--jobs", type=int, metavar="N", help="processes; default: one on each processor")
     parser.add_argument("--seed", type=int, metavar="N", help="run this seed alone")
-    parser.add_argument("--scenario", choices=SCENARIOS, help="default: the seed decides")
+    parser.add_argument("--scenario", choices=[*SCENARIOS, "upgrade"], help="default: the seed decides")
     parser.add_argument("--trace", action="store_true", help="print all that happens (with --seed)")
     parser.add_argument("--mutant", choices=MUTANTS, metavar="NAME", help="break the core (with --seed)")
     parser.add_argument("--mutants", action="store_true", help="look for a seed that catches each mutant")

@@ -48,7 +48,7 @@ class Summary:
 
 def run_seed(seed: int, scenario: str | None) -> Outcome:
     """Run one seed in the scenario that is asked for, or in its own."""
-    return Simulation(seed, scenario or scenario_of(seed)).run()
+    return Simulation(seed, scenario_of(seed, scenario)).run()
 
 
 def run_seeds(seeds: Sequence[int], scenario: str | None) -> list[Outcome]:

@@ -3,6 +3,8 @@
 import random
 from collections.abc import Callable, Sequence
 
+import msgspec
+
 from callfs.raft.membership import AddLearner, Member, Membership, MembershipChange, RemoveMember, UpdateMember
 from callfs.raft.messages import Sender
 from callfs.raft.types import bootstrap_write
@@ -23,14 +25,16 @@ PATIENCE = 6 * SECONDS
 """How long the operator tries to make one change."""
 
 
-def initial_membership(size: int) -> Membership:
-    """The membership that a cluster of so many nodes starts with."""
-    return Membership("cluster", tuple(member(f"n{number}", f"d{number}") for number in range(1, size + 1)))
+def initial_membership(size: int, learner: bool = False) -> Membership:
+    """The membership that a cluster of so many nodes starts with. The last one may be a learner."""
+    members = [member(f"n{number}", f"d{number}") for number in range(1, size + 1)]
+    members[-1] = msgspec.structs.replace(members[-1], voter=not learner)
+    return Membership("cluster", tuple(members))
 
 
-def member(name: str, disk_id: str, version: int = 1) -> Member:
+def member(name: str, disk_id: str) -> Member:
     """A voter of that name."""
-    return Member(name, disk_id, f"{name}:9000", f"http://{name}:8000", True, version)
+    return Member(name, disk_id, f"{name}:9000", f"http://{name}:8000", True)
 
 
 class Cluster:
@@ -39,9 +43,13 @@ class Cluster:
 
     :param size: how many nodes found the cluster.
     :param spares: how many more there are, with empty disks.
+    :param learner: see :func:`initial_membership`.
+    :param node_type: the class of the nodes.
     """
 
-    def __init__(self, world: World, size: int, spares: int, seed: str) -> None:
+    def __init__(
+        self, world: World, size: int, spares: int, seed: str, learner: bool = False, node_type: type[Node] = Node
+    ) -> None:
         self.world = world
         self.network: Network = world.network
         self._nodes: dict[str, Node] = {}
@@ -49,19 +57,22 @@ class Cluster:
         self._wanted: MembershipChange | None = None
         self._last_change = 0
         self._rejoining: str | None = None
-        first_entry = bootstrap_write(initial_membership(size))
+        first_entry = bootstrap_write(initial_membership(size, learner))
         for number in range(1, size + spares + 1):
             contents = Contents(f"d{number}")
             if number <= size:
                 contents.store(first_entry)
             pace = world.rng.uniform(FASTEST, SLOWEST)
             chance = random.Random(f"node {number} of {seed}")
-            self._nodes[f"n{number}"] = Node(f"n{number}", world, contents, pace, chance)
+            self._nodes[f"n{number}"] = node_type(f"n{number}", world, contents, pace, chance)
 
     def begin(self) -> None:
         """Start all nodes."""
         for node in self._nodes.values():
             node.start()
+
+    def __getitem__(self, name: str) -> Node:
+        return self._nodes[name]
 
     def deliver(self, sender: str, receiver: str, message: tuple[Sender, object]) -> None:
         """Give a node what has arrived for it."""
@@ -93,9 +104,7 @@ class Cluster:
 
     def leader(self) -> str | None:
         """The node that leads the newest term that is led."""
-        leaders = [
-            (node.core.status().term, name) for name, node in self._nodes.items() if node.core and node.leads
-        ]
+        leaders = [(node.core.status().term, name) for name, node in self._nodes.items() if node.leads]
         return max(leaders)[1] if leaders else None
 
     def crash(self, node: str, power: bool) -> None:
@@ -151,10 +160,10 @@ class Cluster:
             self._want(RemoveMember(node), PATIENCE)
 
     def announce(self, node: str) -> None:
-        """Let a member announce a newer version."""
+        """Let a member announce another address of its API."""
         known = self.membership().get(node)
         if self._wanted is None and self._rejoining is None and known is not None:
-            self._want(UpdateMember(node, known.disk_id, version=known.version + 1), PATIENCE)
+            self._want(UpdateMember(node, known.disk_id, api_endpoint=known.api_endpoint + "/"), PATIENCE)
 
     def change_hastily(self, nodes: Sequence[str]) -> None:
         """Ask the leader for several changes of membership at once: those who belong shall leave, others join."""
@@ -230,7 +239,7 @@ class Cluster:
         """A line for each node."""
         lines = []
         for name, node in self._nodes.items():
-            where = node.core.status() if node.up else "down"
+            where = node.describe()
             lines.append(f"{name} applied {node.machine.index}: {where}")
         return "\n".join(lines)
 
@@ -244,8 +253,8 @@ class Cluster:
     # the operator
 
     def _newcomer(self, name: str) -> Member:
-        """A node as it joins: upgraded to what all members know."""
-        return member(name, self._nodes[name].contents.disk_id, self.membership().version)
+        """A node as it joins."""
+        return member(name, self._nodes[name].contents.disk_id)
 
     def _want(self, change: MembershipChange, patience: int) -> None:
         self._wanted = change
@@ -268,9 +277,9 @@ class Cluster:
             case AddLearner(wanted):
                 found = membership.get(wanted.node_id)
                 return found is not None and found.disk_id == wanted.disk_id
-            case UpdateMember(node_id, _, _, _, version):
+            case UpdateMember(node_id, _, _, endpoint):
                 found = membership.get(node_id)
-                return found is None or found.version == version
+                return found is None or found.api_endpoint == endpoint
             case RemoveMember(node_id):
                 return membership.get(node_id) is None
             case _:

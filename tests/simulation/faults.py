@@ -60,7 +60,7 @@ class Cluster(Protocol):
         """Ask for a node to be removed."""
 
     def announce(self, node: str) -> None:
-        """Let a member announce a newer version."""
+        """Let a member announce another address of its API."""
 
     def change_hastily(self, nodes: Sequence[str]) -> None:
         """Ask the leader for several changes of membership at once."""
@@ -308,7 +308,7 @@ class Faults:
         return " ".join(nodes) or None
 
     def announce(self) -> str | None:
-        """A member announces that it runs a newer version."""
+        """A member announces another address of its API."""
         node = self.someone(self.cluster.members())
         if node is not None:
             self.cluster.announce(node)

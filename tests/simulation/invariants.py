@@ -5,10 +5,9 @@ The properties of figure 3.2 of the Raft thesis, each checked only where somethi
 mistake show before it does damage: a node votes once a term, what a leader commits is durable on a majority.
 """
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 
-from callfs.raft.membership import decode_membership
-from callfs.raft.messages import Entry, EntryKind
+from callfs.raft.messages import Entry
 
 
 class Violation(Exception):
@@ -31,8 +30,8 @@ class Invariants:
 
     def __init__(self, first_entry: Entry, first_voters: Iterable[str]) -> None:
         self.steady = False
+        self.chosen: str | None = None
         self._committed: list[Entry | None] = [None, first_entry]
-        self._version = 1
         self._leaders: dict[int, str] = {}
         self._entries: dict[tuple[int, int], tuple[int, Entry]] = {(1, first_entry.term): (0, first_entry)}
         self._votes: dict[tuple[str, int], str] = {}
@@ -118,7 +117,6 @@ class Invariants:
         for last in entries:
             if last.index == len(self._committed):
                 self._committed.append(last)
-                self._follows_version(disk, last)
             elif self._committed[last.index] != last:
                 raise Violation(
                     "state-machine safety", f"{disk} committed {last}, before it was {self._committed[last.index]}"
@@ -131,13 +129,25 @@ class Invariants:
         if not any(2 * len(holders & set(voters)) > len(voters) for voters in configurations):
             raise Violation("durable before committed", f"{disk} committed {last}, durable on {sorted(holders)}")
 
-    def _follows_version(self, disk: str, entry: Entry) -> None:
-        """The version that all members know never falls: commands of older ones have ended by then."""
-        if entry.kind is EntryKind.MEMBERSHIP:
-            version = decode_membership(entry.data).version
-            if version < self._version:
-                raise Violation("versions only grow", f"{disk} committed {entry}; it was {self._version}")
-            self._version = version
+    def chooses(self, disk: str, copy_id: str, entries: Sequence[Entry]) -> None:
+        """
+        A node has learned that a takeover chose a copy: the only one, which has all that was committed.
+
+        :param entries: the entries that the copy has applied, beyond those of the state that it was made from.
+        """
+        if self.chosen not in (None, copy_id):
+            raise Violation("one copy is chosen", f"{disk} starts from {copy_id}, another from {self.chosen}")
+        if self.chosen is None and entries[-1].index <= self.commit:
+            raise Violation("leader completeness", f"{disk} starts at {entries[-1]}; committed is {self.commit}")
+        self.chosen = copy_id
+        for entry in entries:
+            if entry.index == len(self._committed):
+                self._committed.append(entry)
+            elif self._committed[entry.index] != entry:
+                raise Violation(
+                    "state-machine safety",
+                    f"{disk} starts from {entry}, committed is {self._committed[entry.index]}",
+                )
 
     def applies(self, disk: str, entry: Entry) -> None:
         """A node applies an entry: the one that is committed there, the same on every node (3.6.3)."""

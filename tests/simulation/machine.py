@@ -66,6 +66,8 @@ class Machine:
         self.meta = SnapshotMeta(0, 0, NO_MEMBERSHIP)
         self.files: dict[str, str] = {}
         self.time = 0
+        self.migrated_at = 0
+        """The index after which it followed the new rules. Copies that differ in it would have different rows."""
         self._sessions: dict[Client, _Session] = {}
 
     def __repr__(self) -> str:
@@ -115,12 +117,13 @@ class Machine:
         """A snapshot: a copy that no later command changes."""
         other = Machine()
         other.meta, other.files, other.time = self.meta, dict(self.files), self.time
+        other.migrated_at = self.migrated_at
         other._sessions = {client: session.copy() for client, session in self._sessions.items()}
         return other
 
     def state(self) -> object:
         """Everything that two copies at one index must have in common, to compare."""
-        return (self.meta, self.time, self.files, self._sessions)
+        return (self.meta, self.migrated_at, self.time, self.files, self._sessions)
 
     def _execute(self, request: Request) -> str | None:
         answer, changes = decide(request, self.files)

@@ -73,6 +73,10 @@ class Node(Process):
         """The last membership it knows of, from its disk when it is down."""
         return self.core.membership if self.up else self.contents.membership()
 
+    def describe(self) -> object:
+        """What it is doing, for people."""
+        return self.core.status() if self.up else "down"
+
     # starting and stopping
 
     def start(self) -> None:

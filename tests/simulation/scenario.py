@@ -3,6 +3,7 @@
 import random
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from typing import Any
 
 from tests.simulation.network import CALM, Weather
 from tests.simulation.schedule import MILLISECONDS, SECONDS
@@ -35,6 +36,9 @@ class Scenario:
     :param threshold: the entries after which a node cuts its log.
     :param election_ticks: the core's setting; few let more nodes campaign at a time.
     :param steady: no fault is a reason for another leader than the first one.
+    :param upgrade: the nodes begin with an old version, and are upgraded in any order.
+    :param learner: the last node of the first configuration is a learner, which the others cannot reach at first.
+    :param dead: a node stops for good until the upgraded cluster has a leader.
     """
 
     size: int
@@ -48,6 +52,9 @@ class Scenario:
     threshold: int = 100
     election_ticks: int = 10
     steady: bool = False
+    upgrade: bool = False
+    learner: bool = False
+    dead: bool = False
 
 
 FAILING = {"crash": 6, "crash_leader": 4, "crash_all": 1, "pause": 2, "blink": 1}
@@ -58,6 +65,22 @@ LEADING = {"transfer": 4}
 CUTTING = {"snapshot": 5}
 EVERYTHING = FAILING | DIVIDING | STORING | LEADING | CUTTING
 READING = {"pause_leader": 4, "strand_leader": 4, "hide_commit": 4, "blink": 6, "transfer": 4, "weather": 8}
+
+UPGRADING = FAILING | DIVIDING | LEADING | CUTTING | {"stall": 3}
+
+
+def _upgrade(size: int, faults: Mapping[str, int] = UPGRADING, **options: Any) -> Scenario:
+    """Short, with many faults, so that they hit the steps of the takeover."""
+    duration, pause = 1500 * MILLISECONDS, 200 * MILLISECONDS
+    return Scenario(size, faults, duration=duration, clients=2, pause=pause, threshold=8, upgrade=True, **options)
+
+
+UPGRADES: Mapping[str, Scenario] = {
+    **{f"upgrade-{size}": _upgrade(size) for size in range(1, 6)},
+    **{f"upgrade-{size}-learner": _upgrade(size, learner=True) for size in (2, 4)},
+    **{f"upgrade-{size}-dead": _upgrade(size, dead=True) for size in (3, 4, 5)},
+    "upgrade-membership": _upgrade(3, UPGRADING | {"join": 12, "remove": 8, "hasty_changes": 12}, spares=2),
+}
 
 SCENARIOS: Mapping[str, Scenario] = {
     "three": Scenario(3, EVERYTHING),
@@ -92,6 +115,7 @@ SCENARIOS: Mapping[str, Scenario] = {
         steady=True,
     ),
     "single": Scenario(1, FAILING | STORING | CUTTING | {"join": 6, "remove": 3, "cut_node": 4}, spares=2),
+    **UPGRADES,
 }
 WEIGHTS = {
     "three": 4,
@@ -109,6 +133,8 @@ WEIGHTS = {
 }
 
 
-def scenario_of(seed: int) -> str:
-    """The scenario that a seed runs when none is asked for."""
-    return random.Random(f"scenario {seed}").choices(list(WEIGHTS), list(WEIGHTS.values()))[0]
+def scenario_of(seed: int, asked: str | None = None) -> str:
+    """The scenario that a seed runs. It is one of the upgrades only if ``upgrade`` is asked for."""
+    if asked == "upgrade":
+        return list(UPGRADES)[seed % len(UPGRADES)]
+    return asked or random.Random(f"scenario {seed}").choices(list(WEIGHTS), list(WEIGHTS.values()))[0]

@@ -14,8 +14,10 @@ from tests.simulation.history import Kind, Request
 from tests.simulation.invariants import Invariants, Violation
 from tests.simulation.linearizability import Judgement, check
 from tests.simulation.network import Network
+from tests.simulation.node import Node
 from tests.simulation.scenario import SCENARIOS
 from tests.simulation.schedule import MILLISECONDS, SECONDS, Schedule
+from tests.simulation.upgrade import Upgrade, UpgradedNode
 from tests.simulation.world import CoreFactory, World
 
 PATIENCE = 10 * SECONDS
@@ -71,7 +73,7 @@ class Simulation:
         self._rng = random.Random(name)
         network = Network(self.schedule, random.Random(f"network {name}"), self._deliver)
         size = self.scenario.size
-        first_entry = bootstrap_write(initial_membership(size)).entries[0]
+        first_entry = bootstrap_write(initial_membership(size, self.scenario.learner)).entries[0]
         self.invariants = Invariants(first_entry, [f"n{number}/d{number}" for number in range(1, size + 1)])
         world = World(
             schedule=self.schedule,
@@ -83,7 +85,9 @@ class Simulation:
             threshold=self.scenario.threshold,
             note=self._note,
         )
-        self.cluster = Cluster(world, size, self.scenario.spares, name)
+        node_type = UpgradedNode if self.scenario.upgrade else Node
+        self.cluster = Cluster(world, size, self.scenario.spares, name, self.scenario.learner, node_type)
+        self.upgrade = Upgrade(self.cluster, self.scenario, self._rng) if self.scenario.upgrade else None
         self.record = Record(self.schedule)
         faults_rng = random.Random(f"faults {name}")
         self.faults = Faults(
@@ -126,12 +130,18 @@ class Simulation:
         for client in self.clients:
             client.start(self._rng.randrange(1, 3))
         self.faults.begin()
+        if self.upgrade is not None:
+            self.upgrade.begin()
         if self.scenario.steady:
             self._go_on(SECONDS)
             self.invariants.steady = True
         self._go_on(self.scenario.duration)
         self.faults.stop()
         self._note("--", "all is mended")
+        if self.upgrade is not None:
+            self.upgrade.finish()
+            self._wait("the upgraded nodes take over", self.upgrade.has_leader, LEADERLESS)
+            self.upgrade.revive()
         self._wait("there is a leader", lambda: self.cluster.leader() is not None, LEADERLESS)
         self._go_on(self.schedule.now + SECONDS)
         for client in self.clients:

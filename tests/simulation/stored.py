@@ -2,6 +2,7 @@
 
 import msgspec
 
+from callfs.migrations.raft.election import Status
 from callfs.raft.membership import NO_MEMBERSHIP, Membership
 from callfs.raft.messages import Entry, EntryKind
 from callfs.raft.types import HardState, PersistedState, SnapshotMeta, Write, reconcile_with_state
@@ -21,6 +22,8 @@ class Contents:
         self.point = SnapshotMeta(0, 0, NO_MEMBERSHIP)
         self.entries: list[Entry] = []
         self.state = Machine()
+        self.has_old_format = False
+        self.takeover: Status | None = None
 
     @property
     def last_index(self) -> int:

@@ -8,14 +8,14 @@ import sys
 import pytest
 
 from tests.simulation.campaign import run_seed
-from tests.simulation.scenario import SCENARIOS, scenario_of
+from tests.simulation.scenario import WEIGHTS, scenario_of
 from tests.simulation.simulation import Simulation
 from tests.tiers import sized, slow_after
 
 SEEDS = range(sized(50, 300))
 
 
-@pytest.mark.parametrize("seed", slow_after(len(SCENARIOS), SEEDS))
+@pytest.mark.parametrize("seed", slow_after(len(WEIGHTS), SEEDS))
 def test_seed(seed: int) -> None:
     """Nothing is violated after any step, the cluster converges, and the clients' history is linearizable."""
     outcome = run_seed(seed, None)
@@ -24,11 +24,11 @@ def test_seed(seed: int) -> None:
 
 def test_every_scenario_has_its_seeds() -> None:
     """The seeds that are run are spread over all scenarios."""
-    assert {scenario_of(seed) for seed in SEEDS} == set(SCENARIOS)
+    assert {scenario_of(seed) for seed in SEEDS} == set(WEIGHTS)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("scenario", ["five", "membership"])
+@pytest.mark.parametrize("scenario", ["five", "membership", "upgrade-5"])
 def test_a_seed_is_a_run(scenario: str) -> None:
     """The same seed makes the same run, event by event, in another process too, however that hashes."""
     lines: list[str] = []

@@ -4,7 +4,7 @@ import secrets
 import sqlite3
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import click
@@ -14,7 +14,9 @@ from callfs.cluster.interfaces import SnapshotMeta, StateUnusable
 from callfs.cluster.log.file import FILE_NAME, LogFile, LogUnusable
 from callfs.cluster.log.lost_majority import NothingToRecover, Recovery, Survivor
 from callfs.config.schema import Config
-from callfs.metadata.raft.state_files import STATE_DIRECTORY, StateDirectory, current_state, read_meta
+from callfs.metadata.interfaces import StoreUnusable
+from callfs.metadata.raft.state_files import STATE_DIRECTORY, StateDirectory, current_state
+from callfs.offline.store_files import read_snapshot_meta
 from callfs.raft.membership import NO_MEMBERSHIP
 from callfs.runtime.file_owner import preserve_ownership
 from callfs.runtime.file_status import exists
@@ -49,7 +51,7 @@ def recover(confirmed: bool) -> None:
     try:
         with preserve_ownership(config.data_paths()):
             done = _recover(config, confirmed)
-    except (NothingToRecover, LogUnusable, StateUnusable) as error:
+    except (NothingToRecover, LogUnusable, StateUnusable, StoreUnusable) as error:
         click.echo(f"callfs cluster recover: {error}", err=True)
         done = False
     except (sqlite3.Error, OSError) as error:
@@ -126,19 +128,9 @@ def _check_stopped(directory: Path, node_id: str) -> None:
 @contextmanager
 def _locked_state(directory: Path) -> Iterator[SnapshotMeta]:
     """Lock the state against use by a daemon and yield its snapshot metadata. A missing state is not created."""
-    if current_state(directory) is None:
+    if (path := current_state(directory)) is None:
         yield _NO_STATE
         return
-    state = StateDirectory(
-        directory / STATE_DIRECTORY, secrets.token_bytes, _BUSY_TIMEOUT_SECONDS, (), lambda _: None
-    )
-    file = state.open()
-    try:
-        connection = file.reader(may_wait=True)
-        try:
-            meta = read_meta(connection)
-        finally:
-            connection.close()
-        yield meta
-    finally:
-        state.close()
+    with closing(StateDirectory(directory / STATE_DIRECTORY, secrets.token_bytes, _BUSY_TIMEOUT_SECONDS)) as state:
+        state.lock()
+        yield read_snapshot_meta(path)

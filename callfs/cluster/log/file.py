@@ -3,7 +3,8 @@ The Raft log file: SQLite in WAL mode, with an fsync on every commit and a check
 
 ::
 
-    facts     identity (node ID and disk ID), hard_state, point (the compaction point), cluster
+    facts     identity (node ID and disk ID), hard_state, point (the compaction point), cluster, format
+              (that of the entries), and takeover (the node's part in the last upgrade)
     runs      the entries after the compaction point; each batch is one row with one checksum
 
 SQLite recovers from a torn write at the end of its write-ahead log. Any other corruption makes the file unusable.
@@ -22,6 +23,7 @@ from urllib.parse import quote
 import msgspec
 
 from callfs.errors import CannotTakePart
+from callfs.formats import FORMAT, is_newer
 from callfs.ids import TokenBytes, new_store_id
 from callfs.raft.durability import UNLIMITED
 from callfs.raft.membership import NO_MEMBERSHIP
@@ -36,9 +38,6 @@ FILE_NAME = "log.sqlite3"
 APPLICATION_ID = 0x4341524C
 """The SQLite application ID of every CallFS Raft log (``CARL`` in ASCII)."""
 
-VERSION = 2
-"""The schema version. Version 1 had one row per entry and was never released."""
-
 _SCHEMA = f"""
 BEGIN IMMEDIATE;
 CREATE TABLE facts (name TEXT PRIMARY KEY, value BLOB NOT NULL, checksum BLOB NOT NULL) STRICT, WITHOUT ROWID;
@@ -46,7 +45,7 @@ CREATE TABLE runs (
     last INTEGER PRIMARY KEY, first INTEGER NOT NULL, entries BLOB NOT NULL, checksum INTEGER NOT NULL
 ) STRICT;
 PRAGMA application_id = {APPLICATION_ID};
-PRAGMA user_version = {VERSION};
+PRAGMA user_version = {FORMAT};
 COMMIT;
 """
 _WAL_SIZE_LIMIT_BYTES = 64 * 1024 * 1024
@@ -78,11 +77,15 @@ class StoredLog(msgspec.Struct, frozen=True):
     The content of the log file.
 
     :param cluster_id: the ID of the cluster that the node has accepted messages from, or an empty string.
+    :param format: the format of the entries, or 0 if the log does not record it.
+    :param takeover: the value of :meth:`LogFile.store_takeover`, which is opaque to this layer.
     """
 
     identity: DiskIdentity
     cluster_id: str
     saved: PersistedState
+    format: int
+    takeover: bytes
 
 
 def _checksum(*parts: bytes) -> bytes:
@@ -168,6 +171,25 @@ class LogFile:
             self._max_index = max(self._max_index, write.entries[-1].index)
         if write.hard_state is not None:
             self.put_fact("hard_state", write.hard_state)
+
+    def store_takeover(self, status: bytes) -> None:
+        """Durably store this node's part in an upgrade, and mark the file so that earlier formats refuse it."""
+        with self.connection:
+            self.connection.execute("BEGIN IMMEDIATE")
+            self.put_fact("takeover", status)
+            self.connection.execute(f"PRAGMA user_version = {FORMAT}")
+
+    def restart(self, write: Write) -> StoredLog:
+        """Durably execute a write that discards all entries, and give the log the current format."""
+        with self.connection:
+            self.connection.execute("BEGIN IMMEDIATE")
+            self.apply_write(write)
+            self._put_format()
+        return self._load()
+
+    def _put_format(self) -> None:
+        self.put_fact("format", FORMAT)
+        self.connection.execute(f"PRAGMA user_version = {FORMAT}")
 
     def _truncate(self, index: int) -> None:
         """
@@ -256,10 +278,8 @@ class LogFile:
             self.connection.executescript(_SCHEMA)
         elif application != APPLICATION_ID:
             raise LogUnusable(f"{self.path} is the database of another program")
-        elif version > VERSION:
+        elif is_newer(version):
             raise LogUnusable(f"the raft log {self.path} was created by a newer CallFS: reinstall that version")
-        elif version < VERSION:
-            raise self._damaged("it was created before the first release of CallFS")
         found = self.connection.execute("PRAGMA quick_check(1)").fetchall()[0][0]
         if found != "ok":
             raise self._damaged(str(found))
@@ -276,6 +296,7 @@ class LogFile:
             raise self._damaged("it has no identity")
         self.connection.execute("BEGIN IMMEDIATE")
         self.put_fact("identity", DiskIdentity(self._node_id, new_store_id(token_bytes)))
+        self._put_format()
         self.connection.execute("COMMIT")
 
     def _load(self) -> StoredLog:
@@ -292,7 +313,13 @@ class LogFile:
             hard_state=hard_state, point=point, entries=self._load_entries(point.index), applied=point.index
         )
         self._max_index = saved.entries[-1].index if saved.entries else point.index
-        return StoredLog(identity, self._load_fact("cluster", str, ""), saved)
+        return StoredLog(
+            identity,
+            self._load_fact("cluster", str, ""),
+            saved,
+            self._load_fact("format", int, 0),
+            self._load_fact("takeover", bytes, b""),
+        )
 
     def _load_fact[T](self, name: str, kind: type[T], default: Any) -> T:
         rows = self.connection.execute("SELECT value, checksum FROM facts WHERE name = ?", (name,)).fetchall()

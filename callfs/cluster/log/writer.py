@@ -72,6 +72,7 @@ class DiskLog:
     :param token_bytes: generates the disk ID.
     :param monotonic: a thread-safe monotonic clock, in seconds.
     :param failpoint: called on the writer thread with the name of the step, before and after each commit.
+    :ivar file: the log file. Only the writer thread may use it after :meth:`start`.
     """
 
     def __init__(
@@ -85,7 +86,7 @@ class DiskLog:
         failpoint: Failpoint = no_failpoint,
     ) -> None:
         self.directory = directory
-        self._file = LogFile(directory, node_id)
+        self.file = LogFile(directory, node_id)
         self._reactor = reactor
         self._token_bytes = token_bytes
         self._monotonic = monotonic
@@ -102,7 +103,7 @@ class DiskLog:
 
         :raises callfs.cluster.log.file.LogUnusable: the log cannot be used.
         """
-        return self._file.open(self._token_bytes)
+        return self.file.open(self._token_bytes)
 
     def bootstrap(self, cluster_id: str, write: Write) -> None:
         """
@@ -138,7 +139,7 @@ class DiskLog:
         self._queue.put(None)
         if not self._started:
             self._started = True
-            self._file.close()
+            self.file.close()
             self._stopped.callback(None)
         return self._stopped
 
@@ -153,7 +154,7 @@ class DiskLog:
         except BaseException as error:
             self._reactor.callFromThread(events.log_failed, f"the disk of the raft log failed: {error}")
         finally:
-            self._file.close()
+            self.file.close()
             self._reactor.callFromThread(self._stopped.callback, None)
 
     def _write_all(self, events: LogEvents) -> None:
@@ -218,28 +219,28 @@ class DiskLog:
         return None
 
     def _commit(self, jobs: list[_Job]) -> None:
-        connection = self._file.connection
+        connection = self.file.connection
         connection.execute("BEGIN IMMEDIATE")
         for job in jobs:
             if job.cluster_id is not None:
-                self._file.put_fact("cluster", job.cluster_id)
+                self.file.put_fact("cluster", job.cluster_id)
             if job.write is not None:
-                self._file.apply_write(job.write)
+                self.file.apply_write(job.write)
         self._failpoint("raft.before_commit")
         connection.execute("COMMIT")
         self._failpoint("raft.after_commit")
 
     def _reclaim_space(self) -> None:
-        if self._file.connection.in_transaction:
-            self._file.connection.execute("ROLLBACK")
+        if self.file.connection.in_transaction:
+            self.file.connection.execute("ROLLBACK")
         self._checkpoint()
 
     def _checkpoint_if_due(self) -> None:
         """Checkpoint if enough was written. This runs after the writes are reported, so no caller waits for it."""
-        if self._file.written_bytes - self._bytes_at_checkpoint >= _CHECKPOINT_AFTER_BYTES:
+        if self.file.written_bytes - self._bytes_at_checkpoint >= _CHECKPOINT_AFTER_BYTES:
             self._checkpoint()
 
     def _checkpoint(self) -> None:
         """Checkpoint explicitly, because SQLite's automatic checkpoint hides a failed fsync and retries later."""
-        self._bytes_at_checkpoint = self._file.written_bytes
-        checkpoint_if_possible(self._file.connection, self.directory)
+        self._bytes_at_checkpoint = self.file.written_bytes
+        checkpoint_if_possible(self.file.connection, self.directory)

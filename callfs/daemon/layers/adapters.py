@@ -190,5 +190,7 @@ def _build_raw_store(
         failed=failed,
         keys=keyring,
         on_damaged_content=lambda blob_ids: jobs().scrubber.inline.report(blob_ids),
+        may_upgrade=True,
+        failpoint=runtime.failpoint,
     )
     return membership.store(), membership

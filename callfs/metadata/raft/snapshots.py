@@ -27,6 +27,9 @@ from callfs.runtime.file_status import matching
 InThread = Callable[[Callable[[], bytes]], Deferred[bytes]]
 """A function that runs a blocking callable in a thread."""
 
+SNAPSHOT_DIRECTORY = "snapshots"
+"""The subdirectory of ``raft.data_dir`` for the snapshots that this node has taken."""
+
 _UNFINISHED = ".part"
 _CHUNK_BYTES = 1 << 20
 
@@ -117,6 +120,26 @@ def verify_inline_content(
     return list(damaged)
 
 
+def copy_database(file: DatabaseFile, path: Path) -> SnapshotMeta:
+    """Durably copy a state in a single backup API step, so that concurrent commits cannot restart the copy."""
+    path.touch(0o600)
+    source: Any = file.reader(may_wait=True)
+    target = sqlite3.connect(path, isolation_level=None)
+    try:
+        # No journal is needed, because the copy is used only after it is complete and fsynced.
+        target.execute("PRAGMA synchronous = OFF")
+        target.execute("PRAGMA journal_mode = OFF").fetchall()
+        source.backup(target, pages=-1)
+        # Disable the write-ahead log, so that the copy is a single self-contained file.
+        target.execute("PRAGMA journal_mode = DELETE").fetchall()
+        meta = read_meta(target)
+    finally:
+        target.close()
+        source.close()
+    sync_path(path)
+    return meta
+
+
 class SnapshotDirectory:
     """
     The snapshot directory, which retains only the newest snapshots.
@@ -144,7 +167,7 @@ class SnapshotDirectory:
         make_directories(self._directory)
         unfinished = self._directory / f"{self._token_bytes(8).hex()}{_UNFINISHED}"
         try:
-            meta = self._copy_database(file, unfinished)
+            meta = copy_database(file, unfinished)
             path = self._directory / f"{meta.index:020}-{meta.term}.sqlite3"
             os.replace(unfinished, path)
             sync_path(self._directory)
@@ -154,24 +177,6 @@ class SnapshotDirectory:
             raise
         self._remove_old()
         return snapshot
-
-    def _copy_database(self, file: DatabaseFile, unfinished: Path) -> SnapshotMeta:
-        """Copy the database in a single backup API step, so that concurrent commits cannot restart the copy."""
-        source: Any = file.reader(may_wait=True)
-        target = sqlite3.connect(unfinished, isolation_level=None)
-        try:
-            # No journal is needed, because the copy is used only after it is complete and fsynced.
-            target.execute("PRAGMA synchronous = OFF")
-            target.execute("PRAGMA journal_mode = OFF").fetchall()
-            source.backup(target, pages=-1)
-            # Disable the write-ahead log, so that the snapshot is a single self-contained file.
-            target.execute("PRAGMA journal_mode = DELETE").fetchall()
-            meta = read_meta(target)
-        finally:
-            target.close()
-            source.close()
-        sync_path(unfinished)
-        return meta
 
     def _remove_old(self) -> None:
         snapshots = matching(self._directory, "*.sqlite3")

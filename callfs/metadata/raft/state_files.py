@@ -127,10 +127,9 @@ class StateDirectory:
             name = self._current()
             if name is None:
                 name = self._new_name()
-                self._prepare_database(self.directory / name)
-                self._prepare_pointer(name)
-                self._switch_pointer()
-            file = self._prepare_database(self.directory / name)
+                self.prepare_database(self.directory / name)
+                self.switch_to(name)
+            file = self.prepare_database(self.directory / name)
         except StoreUnusable as error:
             self.close()
             raise StateUnusable(str(error)) from error
@@ -139,6 +138,22 @@ class StateDirectory:
             raise
         self._remove_others(name)
         return file
+
+    def switch_to(self, name: str) -> None:
+        """Durably make a database in this directory the current state. The next :meth:`open` removes the others."""
+        self._prepare_pointer(name)
+        self._switch_pointer()
+
+    def lock(self) -> None:
+        """
+        Lock the directory, without opening or upgrading its database.
+
+        :raises StateUnusable: another process is using it.
+        """
+        try:
+            self._lock.acquire()
+        except StoreUnusable as error:
+            raise StateUnusable(str(error)) from error
 
     def close(self) -> None:
         """Unlock the directory."""
@@ -179,7 +194,7 @@ class StateDirectory:
 
     def _validate(self, path: Path, meta: SnapshotMeta) -> DatabaseFile:
         try:
-            file = self._prepare_database(path)
+            file = self.prepare_database(path)
             connection = file.reader(may_wait=True)
             try:
                 found = read_meta(connection)
@@ -201,7 +216,7 @@ class StateDirectory:
         _remove(file.path)
         self._failpoint("forgotten")
 
-    def _prepare_database(self, path: Path) -> DatabaseFile:
+    def prepare_database(self, path: Path) -> DatabaseFile:
         """Create or open a database, and add any missing tables."""
         file = DatabaseFile(path, read_only=False, busy_seconds=self._busy_seconds)
         file.prepare(self._token_bytes, with_indexes=False)

@@ -32,7 +32,7 @@ from callfs.encryption.keys import Keyring
 from callfs.errors import InsufficientStorage, MetadataUnavailable
 from callfs.ids import TokenBytes
 from callfs.metadata.raft.execute import Halted, StatePart
-from callfs.metadata.raft.snapshots import SnapshotDirectory, verify_inline_content
+from callfs.metadata.raft.snapshots import SNAPSHOT_DIRECTORY, SnapshotDirectory, verify_inline_content
 from callfs.metadata.raft.state_files import STATE_DIRECTORY, StateDirectory, SwitchFailed
 from callfs.metadata.raft.writer import StateWriter, are_metadata
 from callfs.metadata.sqlite.database_file import DatabaseFile
@@ -111,7 +111,7 @@ class MetadataState:
         self._state_directory = StateDirectory(
             data_dir / STATE_DIRECTORY, token_bytes, _BUSY_SECONDS, schemas, failpoint
         )
-        self._snapshots = SnapshotDirectory(data_dir / "snapshots", token_bytes, retained_snapshots)
+        self._snapshots = SnapshotDirectory(data_dir / SNAPSHOT_DIRECTORY, token_bytes, retained_snapshots)
         self._file: DatabaseFile | None = None
         self._writer: StateWriter | None = None
         self._halt_reason = "the state isn't open"

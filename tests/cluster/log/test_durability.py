@@ -36,8 +36,6 @@ def test_a_recovered_node_keeps_its_new_log(tmp_path: Path) -> None:
     members = tuple(Member(name, f"disk-{name}", f"{name}:1", "", True) for name in ("n1", "n2"))
     state = SnapshotMeta(50, 4, Membership("c" * 32, members))
     with DiskCalls(tmp_path) as calls:
-        Recovery(tmp_path / "raft", "n1", state, secrets.token_bytes).execute(
-            raft_address="n1:1", api_endpoint="", version=1
-        )
+        Recovery(tmp_path / "raft", "n1", state, secrets.token_bytes).execute(raft_address="n1:1", api_endpoint="")
     assert ("fsync", "raft") in calls.seen
     assert calls.lost_names() == []

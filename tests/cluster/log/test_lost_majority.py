@@ -28,9 +28,7 @@ def recovery_of(place: Place) -> Recovery:
 
 def recover(place: Place) -> Membership:
     """Make a stopped node the only voter."""
-    return recovery_of(place).execute(
-        raft_address=place.address, api_endpoint=f"http://{place.node_id}", version=place.command_version
-    )
+    return recovery_of(place).execute(raft_address=place.address, api_endpoint=f"http://{place.node_id}")
 
 
 class RecoveredClusterTests(ClusterCase):
@@ -114,7 +112,7 @@ class RecoveredClusterTests(ClusterCase):
         with pytest.raises(LogUnusable, match="in use by another process"):
             recovery.examine()
         with pytest.raises(LogUnusable, match="in use by another process"):
-            recovery.execute(raft_address="127.0.0.1:1", api_endpoint="", version=1)
+            recovery.execute(raft_address="127.0.0.1:1", api_endpoint="")
         await cluster["n1"].node.propose(b"undisturbed")
 
 
@@ -156,7 +154,7 @@ class LogCase(TestCase):
 
     def recovered(self, state: SnapshotMeta = NOTHING) -> StoredLog:
         """The log after it."""
-        self.recovery(state).execute(raft_address="127.0.0.1:7001", api_endpoint="http://n1", version=2)
+        self.recovery(state).execute(raft_address="127.0.0.1:7001", api_endpoint="http://n1")
         return self.stored()
 
 
@@ -200,7 +198,7 @@ class RecoveredLogTests(LogCase):
     def test_the_address_of_today_counts(self) -> None:
         """The new membership has the addresses that were given, not those of the old one."""
         self.write(bootstrap_write(self.membership))
-        self.recovery().execute(raft_address="10.0.0.9:7000", api_endpoint="http://new", version=1)
+        self.recovery().execute(raft_address="10.0.0.9:7000", api_endpoint="http://new")
         (member,) = self.recovery_membership(self.stored().saved.entries[-1]).members
         assert (member.raft_address, member.api_endpoint) == ("10.0.0.9:7000", "http://new")
 
@@ -232,7 +230,7 @@ class RecoveredLogTests(LogCase):
             raise OSError(f"the power failed at {step}")
 
         with pytest.raises(OSError, match=r"recovery\.before_commit"):
-            self.recovery().execute(raft_address="127.0.0.1:7001", api_endpoint="", version=1, failpoint=fail)
+            self.recovery().execute(raft_address="127.0.0.1:7001", api_endpoint="", failpoint=fail)
         assert self.stored() == before
 
     def test_twice(self) -> None:
@@ -240,7 +238,7 @@ class RecoveredLogTests(LogCase):
         self.write(bootstrap_write(self.membership))
         after = self.recovered()
         with pytest.raises(NothingToRecover, match="already the only voter of its cluster"):
-            self.recovery().execute(raft_address="127.0.0.1:7001", api_endpoint="", version=1)
+            self.recovery().execute(raft_address="127.0.0.1:7001", api_endpoint="")
         assert self.stored() == after
 
 

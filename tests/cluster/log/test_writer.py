@@ -321,11 +321,6 @@ class RefusingTests(TestCase):
         self.replace_run(5, 5, msgspec.msgpack.encode([(5, 1, 77, b"")]))
         self.damaged("entries 5 to 5 can't be read: Invalid enum value 77")
 
-    def test_a_log_of_before_the_first_release_is_refused(self) -> None:
-        """It is said so, rather than guessed what is in it."""
-        change(self.folder, "PRAGMA user_version = 1")
-        self.damaged("before the first release")
-
     def test_a_lost_identity_is_not_replaced(self) -> None:
         """A log without its disk's id isn't given a new one."""
         change(self.folder, "DELETE FROM facts WHERE name = 'identity'")

@@ -84,7 +84,7 @@ GOOD: Sequence[tuple[Callable[[bytes], object], type[Exception], object]] = (
     (decode_rpc_response, MalformedRpc, Places((LogPosition(1, 2), Refused("BUSY")))),
     (decode_rpc_response, MalformedRpc, Changed(MEMBERSHIP)),
     (decode_rpc_response, MalformedRpc, SnapshotPosition(5, False)),
-    (decode_request, MalformedRequest, Request(1, 2, 1, 5, 1, b"command")),
+    (decode_request, MalformedRequest, Request(1, 2, 1, 5, b"command")),
 )
 """Parsers, what each refuses with, and what it understands."""
 

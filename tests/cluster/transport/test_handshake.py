@@ -9,7 +9,6 @@ from hypothesis import strategies as st
 
 from callfs.cluster.interfaces import PeerIdentity
 from callfs.cluster.transport.handshake import (
-    HIGHEST_VERSION,
     NONCE_BYTES,
     Acceptor,
     Challenge,
@@ -19,13 +18,14 @@ from callfs.cluster.transport.handshake import (
     Proof,
     encode_refusal,
 )
+from callfs.formats import FORMAT
 
 OLD, NEW = b"the old secret", b"the new secret"
 encode = msgspec.msgpack.encode
 
 
 def identity(name: str, cluster_id: str = "c1", disk_id: str = "") -> PeerIdentity:
-    return PeerIdentity(name, cluster_id, disk_id or f"disk of {name}", 1, f"{name}:1", f"http://{name}")
+    return PeerIdentity(name, cluster_id, disk_id or f"disk of {name}", FORMAT, f"{name}:1", f"http://{name}")
 
 
 A, B = identity("a"), identity("b")
@@ -62,7 +62,7 @@ def acceptors_reason(one: Dialer, other: Acceptor) -> str:
 
 def dialers_reason(one: Dialer, accepts: PeerIdentity) -> str:
     """Why the dialer refuses an acceptor that knows the secret and lets everybody in."""
-    challenge = encode(Challenge(HIGHEST_VERSION, accepts, bytes(NONCE_BYTES)))
+    challenge = encode(Challenge(accepts, bytes(NONCE_BYTES)))
     one.received(challenge)
     transcript = len(one.hello()).to_bytes(4, "big") + one.hello() + challenge
     with pytest.raises(HandshakeRefused) as caught:
@@ -192,31 +192,11 @@ def test_who_is_not_admitted_is_told_why() -> None:
     assert told.value.by_peer
 
 
-def test_versions_that_do_not_meet_are_refused() -> None:
-    """A program that is too new or too old for the other is told so before anything else."""
-    one, other = dialer(), acceptor()
-    hello = msgspec.msgpack.decode(one.hello(), type=Hello)
-    newer = msgspec.structs.replace(hello, lowest_version=HIGHEST_VERSION + 1, highest_version=HIGHEST_VERSION + 1)
+@pytest.mark.parametrize("other_format", [1, FORMAT - 1, FORMAT + 1])
+def test_another_format_is_refused(other_format: int) -> None:
+    hello = dialer(msgspec.structs.replace(A, format=other_format)).hello()
     with pytest.raises(HandshakeRefused, match="version"):
-        other.received(encode(newer))
-    with pytest.raises(HandshakeRefused, match="version"):
-        dialer().received(encode(Challenge(HIGHEST_VERSION + 1, B, bytes(NONCE_BYTES))))
-
-
-def test_a_version_that_no_membership_can_carry_is_refused() -> None:
-    """It would be in the log for ever, and nobody could read it there."""
-    own = msgspec.structs.replace(A, command_version=2**63)
-    with pytest.raises(HandshakeRefused, match="malformed"):
-        acceptor().received(dialer(own).hello())
-
-
-def test_a_newer_program_is_spoken_to_in_the_older_way() -> None:
-    """The highest version that both know is used."""
-    one, other = dialer(), acceptor()
-    hello = msgspec.msgpack.decode(one.hello(), type=Hello)
-    newer = msgspec.structs.replace(hello, highest_version=HIGHEST_VERSION + 5)
-    challenge = msgspec.msgpack.decode(other.received(encode(newer)), type=Challenge)
-    assert challenge.version == HIGHEST_VERSION
+        acceptor().received(hello)
 
 
 @pytest.mark.parametrize(

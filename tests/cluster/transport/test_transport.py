@@ -26,6 +26,7 @@ from callfs.cluster.transport.handshake import NONCE_BYTES, Dialer, HandshakeRef
 from callfs.cluster.transport.link import MAX_PAYLOAD_BYTES, DeclinedByPeer, LinkTiming, NoResponse, RequestNotSent
 from callfs.cluster.transport.tls import PeerTLS, TLSUnusable
 from callfs.cluster.transport.transport import MAX_UNAUTHENTICATED, PeerTransport
+from callfs.formats import FORMAT
 from tests.cluster.nodes import SECRET, logged, reactor, temporary_folder, turns, until
 from tests.cluster.transport.certificates import Authority
 from tests.cluster.transport.proxy import TcpProxy
@@ -66,7 +67,7 @@ class Peer:
         )
 
     def identity(self) -> PeerIdentity:
-        return PeerIdentity(self.name, self.cluster_id, f"disk of {self.name}", 1, self.address, "")
+        return PeerIdentity(self.name, self.cluster_id, f"disk of {self.name}", FORMAT, self.address, "")
 
     def admit(self, peer: PeerIdentity) -> str | None:
         self.judged.append(peer.node_id)
@@ -344,7 +345,7 @@ class StrangersTests(PeerCase):
         """Come in with the secret, then send frames, and wait for the end."""
 
         def talk() -> None:
-            identity = PeerIdentity("a", "c1", "disk of a", 1, "127.0.0.1:1", "")
+            identity = PeerIdentity("a", "c1", "disk of a", FORMAT, "127.0.0.1:1", "")
             dialer = Dialer(identity, "b", [SECRET], bytes(NONCE_BYTES), lambda _: None)
             with socket.create_connection(("127.0.0.1", b.port), timeout=10) as connection:
                 connection.sendall(add_length_prefix(dialer.hello()))

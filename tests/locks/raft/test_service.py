@@ -426,4 +426,4 @@ class TestTable(LogCase):
         """A command of another version stops the node rather than being skipped."""
         for data in (b"", b"\xc1", b"\x91\x82\xa4type\xa5renew\xa7session\xc4\x01s"[:-1]):
             with pytest.raises(StateUnusable, match="doesn't know"):
-                await self.state.apply([Step(self.log.applied + 1, 1, Request(2, 1_000, 1, 0, 1, LOCKS + data))])
+                await self.state.apply([Step(self.log.applied + 1, 1, Request(2, 1_000, 1, 0, LOCKS + data))])

@@ -170,16 +170,6 @@ class Chance:
         )
 
 
-def mixed_log(commands: Sequence[Command[Any]], seed: int) -> list[Step]:
-    """Commands of each version in turn. Format 3 is activated halfway, and older entries follow it."""
-    version = random.Random(seed).choices((1, 2), k=len(commands) // 10 + 1)
-    version[len(version) // 2] = 6
-    return [
-        step(3 + n, 1 + n, command, version=max(version[n // 10], command.required_feature()))
-        for n, command in enumerate(commands)
-    ]
-
-
 def rows(folder: Path) -> dict[str, list[Any]]:
     """Everything in a state but how its answers are packed."""
     (path,) = (folder / "state").glob("state-*.sqlite3")
@@ -206,7 +196,7 @@ class TestBatches(StateCase):
         for seed in _SEEDS:
             chance = Chance(Commands(seed), seed)
             commands = [chance.command() for _ in range(_COMMANDS)]
-            log = mixed_log(commands, seed)
+            log = [step(3 + n, 1 + n, command) for n, command in enumerate(commands)]
             cut = random.Random(seed)
             one_by_one, together = self.folder(), self.folder()
             alone = await self.outcomes(one_by_one, log, lambda: 1)
@@ -229,7 +219,7 @@ class TestBatches(StateCase):
         """Where none fails half-way, so that each batch goes in one, it is the same all the more."""
         for seed in _SOUND_SEEDS:
             chance = Chance(Commands(seed), seed, sound=True)
-            log = mixed_log([chance.command() for _ in range(_COMMANDS)], seed)
+            log = [step(3 + n, 1 + n, chance.command()) for n in range(_COMMANDS)]
             cut = random.Random(seed)
             one_by_one, together = self.folder(), self.folder()
             alone = await self.outcomes(one_by_one, log, lambda: 1)

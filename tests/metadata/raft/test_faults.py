@@ -366,7 +366,7 @@ class TestParts(StateCase):
         part.apply = fails
         place = self.folder()
         state = await self.opened(place, parts={b"x": part})
-        await state.apply([Step(1, 1, None, MEMBERS), Step(2, 1, Request(0, 0, 0, START, 1, b"nonce"))])
+        await state.apply([Step(1, 1, None, MEMBERS), Step(2, 1, Request(0, 0, 0, START, b"nonce"))])
         with pytest.raises(StateUnusable, match="Input/output error"):
             await state.apply([step(3, 1, b"x")])
         await state.close()

@@ -9,7 +9,6 @@ from twisted.internet.task import deferLater
 from twisted.trial.unittest import TestCase
 
 from callfs.errors import InsufficientStorage, MetadataUnavailable, OutcomeUnknown, PermissionDenied
-from callfs.metadata.features import Feature
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.raft.shared_store import SharedMembership, SharedReplicatedStore, SharedState
 from callfs.metadata.raft.state_files import STATE_DIRECTORY
@@ -26,7 +25,6 @@ from tests.contract.metadata_shards import ShardContract
 from tests.metadata.raft.binding import SingleLogBinding
 from tests.metadata.raft.cluster import TMPFS
 from tests.support.channels import channel_to
-from tests.support.engine import settled
 from tests.support.single_log import SingleLog
 
 
@@ -44,7 +42,7 @@ class SharedBinding(SingleLogBinding):
     async def open_store(self) -> IMetadataStore:
         """A store with an empty state."""
         state = self.state(folder := self.folder())
-        log = SingleLog(state, self.version)
+        log = SingleLog(state)
         await log.start()
         self.addCleanup(log.stop)
         if self._log is None:
@@ -199,16 +197,3 @@ class TestOverTheChannel(SharedBinding, StoreTests, TestCase):
         received.write_bytes(await snapshot.read(0, snapshot.size))
         await snapshot.close()
         await state.install(received, snapshot.meta)
-
-
-class TestUpgradedCluster(SharedBinding, StoreTests, TestCase):
-    """A cluster whose last member gets the newest version while another one's processes have nothing to do."""
-
-    version = 1
-
-    async def test_learned_without_a_request(self) -> None:
-        """They learn it soon: the first file that comes then has its headers, and is kept as all others are."""
-        log: Any = self._log
-        assert not self.store.supports(Feature.FORMAT_2)
-        log.upgrade()
-        await settled(lambda: self.store.supports(Feature.FORMAT_2))

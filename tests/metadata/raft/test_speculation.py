@@ -112,11 +112,10 @@ class TestPreparing(StateCase):
         for unsaid in (
             Step(3, 1),
             Step(3, 1, None, MEMBERS),
-            Step(3, 1, Request(0, 0, 0, START, 1, b"nonce")),
+            Step(3, 1, Request(0, 0, 0, START, b"nonce")),
             step(3, 1, LOCKS + b"whatever"),
             step(4, 1, create),
             step(2, 1, create),
-            step(3, 1, create, version=99),
             step(3, 1, METADATA + b"\x81\xa7command\xa3fly"),
         ):
             assert await self.current.execute_speculatively([unsaid])() is None, unsaid
@@ -191,7 +190,7 @@ def made_up_log(chance: random.Random, count: int) -> list[Step]:
         data = METADATA + encode_command(command)
         client = CLIENT if chance.random() < 0.95 else 1
         lowest = max(1, sequence - chance.randrange(0, 4))
-        log.append(Step(index, 1, Request(client, sequence, lowest, at, 1, data)))
+        log.append(Step(index, 1, Request(client, sequence, lowest, at, data)))
     return log
 
 

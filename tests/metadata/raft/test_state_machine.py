@@ -15,7 +15,7 @@ from callfs.cluster.command_envelope import SESSION_TIMEOUT_MICROSECONDS, Reques
 from callfs.cluster.interfaces import Membership, Outcome, SessionExpired, SnapshotMeta, StateUnusable, Step
 from callfs.encryption.inline import to_stored
 from callfs.encryption.keys import Keyring
-from callfs.errors import FileAlreadyExists, PermissionDenied
+from callfs.errors import FileAlreadyExists
 from callfs.ids import with_key_number
 from callfs.metadata.commands import Command
 from callfs.metadata.raft.codec import decode_outcome, encode_command
@@ -39,16 +39,14 @@ def beginning() -> list[Step]:
     """A membership, and a client."""
     return [
         Step(1, 1, None, MEMBERS),
-        Step(2, 1, Request(0, 0, 0, START, 1, b"nonce")),
+        Step(2, 1, Request(0, 0, 0, START, b"nonce")),
     ]
 
 
-def step(
-    index: int, sequence: int, command: Command[Any] | bytes, *, lowest: int = 1, at: int = START, version: int = 1
-) -> Step:
+def step(index: int, sequence: int, command: Command[Any] | bytes, *, lowest: int = 1, at: int = START) -> Step:
     """The client's command at an index."""
     data = command if isinstance(command, bytes) else METADATA + encode_command(command)
-    return Step(index, 1, Request(CLIENT, sequence, lowest, at, version, data))
+    return Step(index, 1, Request(CLIENT, sequence, lowest, at, data))
 
 
 class StateCase(SingleLogBinding, TestCase):
@@ -131,7 +129,7 @@ class TestApplying(StateCase):
 
     async def test_unknown_client(self) -> None:
         """A client that never registered is refused."""
-        request = Request(1, 1, 1, START, 1, METADATA + encode_command(self.make.create("/f")))
+        request = Request(1, 1, 1, START, METADATA + encode_command(self.make.create("/f")))
         assert await self.current.apply([Step(3, 1, request)]) == [SessionExpired()]
         assert await self.paths() == []
 
@@ -141,10 +139,10 @@ class TestApplying(StateCase):
         later = START + SESSION_TIMEOUT_MICROSECONDS + 1
         outcomes = await self.current.apply(
             [
-                Step(4, 1, Request(0, 0, 0, later, 1, b"nonce")),
+                Step(4, 1, Request(0, 0, 0, later, b"nonce")),
                 step(5, 1, self.make.create("/f"), at=START),
                 step(6, 2, self.make.create("/g"), at=later),
-                Step(7, 1, Request(4, 1, 1, later, 1, METADATA + encode_command(self.make.create("/h")))),
+                Step(7, 1, Request(4, 1, 1, later, METADATA + encode_command(self.make.create("/h")))),
             ]
         )
         assert outcomes[1:3] == [SessionExpired(), SessionExpired()]
@@ -158,9 +156,9 @@ class TestApplying(StateCase):
             step(4, 1, self.make.create("/a")),
             step(5, 2, self.make.put("/a"), lowest=2),
             step(6, 1, self.make.put("/a"), lowest=1),
-            Step(7, 1, Request(0, 0, 0, later, 1, b"nonce")),
+            Step(7, 1, Request(0, 0, 0, later, b"nonce")),
             step(8, 3, self.make.create("/b"), at=START),
-            Step(9, 1, Request(7, 1, 1, START, 1, METADATA + encode_command(self.make.create("/c")))),
+            Step(9, 1, Request(7, 1, 1, START, METADATA + encode_command(self.make.create("/c")))),
         ]
         other = await self.opened(self.folder())
         one_by_one: list[Outcome] = []
@@ -177,33 +175,6 @@ class TestApplying(StateCase):
         await twin.apply(beginning())
         ours, same, other = [await store_id(state) for state in (self.current, twin, foreign)]
         assert ours == same != other
-
-
-class TestVersions(StateCase):
-    """The version of an entry says what its command does, whenever and by whichever program it is applied."""
-
-    async def setUp(self) -> None:
-        await super().setUp()
-        closed = [self.make.create("/d/f"), self.make.change("/d", mode=0o700), self.make.create("/gone/f")]
-        await self.current.apply([step(3 + n, 1 + n, command) for n, command in enumerate(closed)])
-
-    async def test_mode(self) -> None:
-        """By version 1 it keeps nobody out."""
-        first, second = (self.make.create(f"/d/{name}", "bob") for name in "12")
-        made, refused = await self.current.apply([step(6, 4, first), step(7, 5, second, version=2)])
-        assert decode_outcome(first, bytes_of(made)).created
-        with pytest.raises(PermissionDenied):
-            decode_outcome(second, bytes_of(refused))
-
-    async def test_removed_trees(self) -> None:
-        """By version 1 a tree goes whole; by version 2 it is detached, and goes when it is taken apart."""
-        first, second = self.make.remove("/gone", recursive=True), self.make.remove("/d", recursive=True)
-        outcomes = await self.current.apply([step(6, 4, first), step(7, 5, second, version=2)])
-        assert decode_outcome(first, bytes_of(outcomes[0])).count == 2
-        assert await self.paths() == []
-        assert self.current.readers is not None
-        count = await self.current.readers.threaded(queries.statistics)
-        assert (count.files, count.garbage) == (1, 1)
 
 
 class TestHalting(StateCase):
@@ -224,10 +195,6 @@ class TestHalting(StateCase):
     async def test_unknown_part(self) -> None:
         """So does one for a part that isn't there."""
         await self.halts(step(4, 2, b"?x"), "doesn't know")
-
-    async def test_newer_version(self) -> None:
-        """So does one that says that it is too new."""
-        await self.halts(step(4, 2, self.make.create("/g"), version=99), "has version 99")
 
     async def test_gap(self) -> None:
         """An entry that isn't the next one is a fault of the log."""

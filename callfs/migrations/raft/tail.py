@@ -1,0 +1,147 @@
+"""Applies the tail of an old log, which is the entries that the old state lacks, under today's rules."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing
+from typing import Any
+
+from twisted.logger import Logger
+
+from callfs import paths
+from callfs.cluster.applier import UnsupportedEntry, decode_steps
+from callfs.cluster.interfaces import Outcome, SnapshotMeta, StateUnusable, Step
+from callfs.errors import CallFSError
+from callfs.ids import TokenBytes, new_inode_id
+from callfs.metadata.commands import Command, CreateDirectory, CreateFile, PutFile, WriteRecords
+from callfs.metadata.raft.codec import decode_command, decode_outcome
+from callfs.metadata.raft.execute import METADATA, StatePart
+from callfs.metadata.raft.writer import StateWriter
+from callfs.metadata.refused_changes import REFUSED_CHANGES, RefusedChanges
+from callfs.metadata.sqlite.database_file import DatabaseFile
+from callfs.metadata.sqlite.transaction import Transaction
+from callfs.migrations.raft.commands import convert_entry, followed_other_rules
+from callfs.model import ROOT_INODE_ID, ROOT_USER, Principal
+from callfs.raft.messages import Entry
+from callfs.runtime.failpoints import no_failpoint
+
+_BUSY_SECONDS = 10.0
+_MAX_EXAMPLES = 5
+_ROOT = Principal(ROOT_USER, is_admin=True)
+
+_log = Logger()
+
+type _Refusal = tuple[int, Command[Any], CallFSError]
+"""The index of an entry, its command, and the reason why it was refused."""
+
+
+def apply_tail(
+    state: DatabaseFile, tail: Sequence[Entry], parts: Mapping[bytes, StatePart], token_bytes: TokenBytes
+) -> SnapshotMeta:
+    """
+    Apply old entries to a migrated state, followed by an empty one. Return the state's new position.
+
+    The empty entry puts this state ahead of every old one, so that Raft cannot mistake an old state for it.
+
+    :raises StateUnusable: an entry is malformed.
+    """
+    try:
+        steps = decode_steps([convert_entry(entry) for entry in tail])
+    except UnsupportedEntry as error:
+        raise StateUnusable(str(error)) from error
+    writer = StateWriter(
+        state.writer(_BUSY_SECONDS),
+        directory=state.path.parent,
+        busy_seconds=_BUSY_SECONDS,
+        parts=parts,
+        on_failure=lambda: _log.failure("a command of the old raft log failed"),
+        failpoint=no_failpoint,
+    )
+    with closing(writer):
+        last = steps[-1] if steps else writer.meta
+        outcomes = writer.apply([*steps, Step(last.index + 1, last.term)])
+    if refusals := list(_refusals(tail, steps, outcomes)):
+        _report(state, refusals, f"/refused-in-upgrade-{writer.meta.index}", token_bytes)
+    return writer.meta
+
+
+def _refusals(tail: Sequence[Entry], steps: Sequence[Step], outcomes: Sequence[Outcome]) -> Iterator[_Refusal]:
+    """Yield the users' commands that today's rules have refused, and that their own release may have accepted."""
+    for entry, step, outcome in zip(tail, steps, outcomes, strict=False):
+        request = step.request
+        if request is None or not request.client or not request.command.startswith(METADATA):
+            continue
+        command = decode_command(request.command.removeprefix(METADATA))
+        if isinstance(outcome, bytes) and hasattr(command, "principal") and followed_other_rules(entry):
+            try:
+                decode_outcome(command, outcome)
+            except CallFSError as error:
+                yield entry.index, command, error
+
+
+def _report(state: DatabaseFile, refusals: Sequence[_Refusal], directory: str, token_bytes: TokenBytes) -> None:
+    """Log the refused commands, keep the content of the refused writes, and store the record for an alarm."""
+    at = refusals[-1][1].at
+    with closing(state.writer(_BUSY_SECONDS)) as connection:
+        connection.execute("BEGIN IMMEDIATE")
+        transaction, examples, kept = Transaction(connection), [], 0
+        for index, command, error in refusals:
+            change = f"{command.__struct_config__.tag} {getattr(command, 'path', getattr(command, 'source', ''))}"
+            examples.append(f"{change.strip()} ({error.code})")
+            _log.warn(
+                "the upgrade has refused a change of the old version: {change}: {reason}",
+                event="raft_takeover_refused",
+                change=change.strip(),
+                reason=error.message,
+                index=index,
+            )
+            # A client may have repeated the write with the same content.
+            if isinstance(command, CreateFile | PutFile) and not named_blobs(connection, command.blob.ids()):
+                kept += _keep_content(transaction, command, directory, index, token_bytes)
+                transaction.flush()
+        changes = RefusedChanges(len(refusals), tuple(examples[:_MAX_EXAMPLES]), directory if kept else None)
+        write = REFUSED_CHANGES.create(paths.name(directory), changes)
+        transaction.apply(WriteRecords(at=at, lock="refused changes", writes=(write,)))
+        transaction.flush()
+        connection.execute("COMMIT")
+
+
+def _keep_content(
+    transaction: Transaction, write: CreateFile | PutFile, directory: str, index: int, token_bytes: TokenBytes
+) -> bool:
+    """Publish the content of a refused write where only administrators can read it. Return whether that worked."""
+    at = write.at
+    path = paths.join(directory, f"{index}-{paths.name(write.path)[-50:]}")
+    try:
+        transaction.apply(
+            CreateDirectory(
+                at=at,
+                principal=_ROOT,
+                path=directory,
+                inode_id=new_inode_id(at, token_bytes),
+                parent_ids=(),
+                mode=0o700,
+            )
+        )
+        transaction.apply(
+            CreateFile(
+                at=at,
+                principal=_ROOT,
+                path=path,
+                inode_id=new_inode_id(at, token_bytes),
+                content_id=write.content_id,
+                blob=write.blob,
+                content=write.content,
+                content_type=write.content_type,
+                parent_ids=(),
+                mode=0o600,
+                usage={ROOT_INODE_ID: None},  # exempt from a quota on the root
+            )
+        )
+    except CallFSError as error:
+        _log.error(
+            "the content of {path} can't be kept: {reason}",
+            event="raft_takeover_refused",
+            path=write.path,
+            reason=error.message,
+        )
+        return False
+    return True
