@@ -154,7 +154,11 @@ class Place:
             token_bytes=secrets.token_bytes,
             observer=self.observer,
             on_failed=self.failures.append,
+            migration=self.make_migration(settings),
         )
+
+    def make_migration(self, settings: ClusterSettings) -> Any:
+        """What upgrades its files."""
 
     def stand_behind_a_proxy(self) -> None:
         """Others reach this node by a way that can be disturbed."""

@@ -26,6 +26,8 @@ STATUS_LIFETIME = 150 * MILLISECONDS
 """How long a status counts as the answer to the latest poll."""
 CRASH_CHANCE = 0.04
 """The chance that a node crashes just before a step becomes durable, and again just after."""
+CUT_CHANCE = 0.08
+"""The chance that a node is cut off just after it has stored a status."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,6 +205,8 @@ class UpgradedNode(Node):
             self._status = self.contents.takeover = result
             self.seen["second ballot"] += result.vote.number > 1
             self.seen["replaced copy"] += len(self.copies) > 1 and result.accepted == result.vote
+            if self.may_crash and self.world.rng.random() < CUT_CHANCE:
+                self.world.network.cut_off([self.name], self.peers)
         else:
             self.copies[result.copy.id] = result
             if result.copy.id.startswith(f"{self.name}-") and self._status.copy is None:

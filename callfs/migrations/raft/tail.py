@@ -9,14 +9,16 @@ from twisted.logger import Logger
 from callfs import paths
 from callfs.cluster.applier import UnsupportedEntry, decode_steps
 from callfs.cluster.interfaces import Outcome, SnapshotMeta, StateUnusable, Step
-from callfs.errors import CallFSError
+from callfs.errors import CallFSError, ContentMoved, FileAlreadyExists, FileNotFound, PreconditionFailed
 from callfs.ids import TokenBytes, new_inode_id
 from callfs.metadata.commands import Command, CreateDirectory, CreateFile, PutFile, WriteRecords
+from callfs.metadata.decisions.tree.quotas import NEEDED_ACCOUNTS
 from callfs.metadata.raft.codec import decode_command, decode_outcome
 from callfs.metadata.raft.execute import METADATA, StatePart
 from callfs.metadata.raft.writer import StateWriter
 from callfs.metadata.refused_changes import REFUSED_CHANGES, RefusedChanges
 from callfs.metadata.sqlite.database_file import DatabaseFile
+from callfs.metadata.sqlite.queries import named_blobs
 from callfs.metadata.sqlite.transaction import Transaction
 from callfs.migrations.raft.commands import convert_entry, followed_other_rules
 from callfs.model import ROOT_INODE_ID, ROOT_USER, Principal
@@ -65,6 +67,7 @@ def apply_tail(
 
 def _refusals(tail: Sequence[Entry], steps: Sequence[Step], outcomes: Sequence[Outcome]) -> Iterator[_Refusal]:
     """Yield the users' commands that today's rules have refused, and that their own release may have accepted."""
+    has_diverged = False
     for entry, step, outcome in zip(tail, steps, outcomes, strict=False):
         request = step.request
         if request is None or not request.client or not request.command.startswith(METADATA):
@@ -74,7 +77,16 @@ def _refusals(tail: Sequence[Entry], steps: Sequence[Step], outcomes: Sequence[O
             try:
                 decode_outcome(command, outcome)
             except CallFSError as error:
-                yield entry.index, command, error
+                if has_diverged := has_diverged or not _is_routine(command, error):
+                    yield entry.index, command, error
+
+
+def _is_routine(command: Command[Any], error: CallFSError) -> bool:
+    """Return whether a refusal follows from the tree alone, so that every release gave it for the same tree."""
+    is_repeated = NEEDED_ACCOUNTS in error.details or (
+        isinstance(error, ContentMoved) and getattr(command, "is_guess", False)
+    )
+    return is_repeated or isinstance(error, FileAlreadyExists | FileNotFound | PreconditionFailed)
 
 
 def _report(state: DatabaseFile, refusals: Sequence[_Refusal], directory: str, token_bytes: TokenBytes) -> None:

@@ -11,12 +11,14 @@ from twisted.internet import reactor
 from twisted.internet.defer import gatherResults
 from twisted.python.threadpool import ThreadPool
 
+from callfs.encryption.keys import Keyring
 from callfs.locks.raft.service import LOCKS
 from callfs.locks.raft.table import LockTable
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.raft.store import ReplicatedStore
+from callfs.migrations.raft.takeover import Takeover
 from callfs.telemetry.metrics import Metrics
-from tests.cluster.nodes import Cluster, Place
+from tests.cluster.nodes import Cluster, Place, until
 from tests.support import unguarded
 from tests.support.raft import Network
 
@@ -47,8 +49,23 @@ class MetadataPlace(Place):
             parts={LOCKS: self.table},
         )
 
+    def make_migration(self, settings: Any) -> Takeover:
+        """The real one."""
+        return Takeover(
+            settings,
+            self.transport,
+            reactor=reactor,
+            pool=self.pool,
+            random=self.random,
+            new_parts=lambda: {LOCKS: LockTable()},
+            keys=Keyring(),
+            token_bytes=secrets.token_bytes,
+            failpoint=lambda step: self.reached(step),
+        )
+
     async def store(self) -> ReplicatedStore:
         """The store of this node, open."""
+        await until(lambda: self.is_up or self.failures, "the end of the upgrade")
         store = ReplicatedStore(self.node, self.state)
         await store.open()
         return store
