@@ -30,7 +30,7 @@ from callfs.cluster.rpc_messages import MIGRATION_PREFIX, Changed, Join, Remove,
 from callfs.cluster.settings import ClusterSettings
 from callfs.cluster.transport.connection import RequestDeclined
 from callfs.errors import CannotTakePart, InsufficientStorage, MetadataUnavailable, PayloadTooLarge
-from callfs.formats import FORMAT, is_current
+from callfs.formats import FORMAT, check_format, is_current
 from callfs.ids import TokenBytes, new_store_id
 from callfs.raft.core import Core
 from callfs.raft.membership import Membership
@@ -141,10 +141,11 @@ class RaftNode:
         await self._shielded(self._space.prepare())
         stored = self._stored = await self._space.open_with_retry(self._open_log, wait_for_space)
         self._cluster_id = stored.cluster_id
+        check_format(
+            stored.format, f"the raft log {self._disk_log.file.path}", LogUnusable, self._migration is not None
+        )
         if is_current(stored.format):
             await self._take_part(stored, wait_for_space)
-        elif self._migration is None:
-            raise LogUnusable(f"the raft log in {self._disk_log.directory} needs an upgrade: start the daemon once")
         else:
             self._is_migrating = True
             await self._listen()

@@ -23,7 +23,7 @@ from urllib.parse import quote
 import msgspec
 
 from callfs.errors import CannotTakePart
-from callfs.formats import FORMAT, is_newer
+from callfs.formats import FORMAT, check_format
 from callfs.ids import TokenBytes, new_store_id
 from callfs.raft.durability import UNLIMITED
 from callfs.raft.membership import NO_MEMBERSHIP
@@ -278,8 +278,7 @@ class LogFile:
             self.connection.executescript(_SCHEMA)
         elif application != APPLICATION_ID:
             raise LogUnusable(f"{self.path} is the database of another program")
-        elif is_newer(version):
-            raise LogUnusable(f"the raft log {self.path} was created by a newer CallFS: reinstall that version")
+        check_format(version, f"the raft log {self.path}", LogUnusable, may_upgrade=True)
         found = self.connection.execute("PRAGMA quick_check(1)").fetchall()[0][0]
         if found != "ok":
             raise self._damaged(str(found))

@@ -1,8 +1,9 @@
 """Applies the tail of an old log, which is the entries that the old state lacks, under today's rules."""
 
+import sqlite3
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
-from typing import Any
+from typing import Any, NamedTuple
 
 from twisted.logger import Logger
 
@@ -20,7 +21,8 @@ from callfs.metadata.refused_changes import REFUSED_CHANGES, RefusedChanges
 from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.metadata.sqlite.queries import named_blobs
 from callfs.metadata.sqlite.transaction import Transaction
-from callfs.migrations.raft.commands import convert_entry, followed_other_rules
+from callfs.migrations.raft.commands import Converted, convert
+from callfs.migrations.stores.replication_queue import commands_for
 from callfs.model import ROOT_INODE_ID, ROOT_USER, Principal
 from callfs.raft.messages import Entry
 from callfs.runtime.failpoints import no_failpoint
@@ -35,6 +37,15 @@ type _Refusal = tuple[int, Command[Any], CallFSError]
 """The index of an entry, its command, and the reason why it was refused."""
 
 
+class _Result(NamedTuple):
+    """An applied entry, with its metadata command and the result or refusal of that."""
+
+    converted: Converted
+    command: Command[Any] | None = None
+    value: Any = None
+    error: CallFSError | None = None
+
+
 def apply_tail(
     state: DatabaseFile, tail: Sequence[Entry], parts: Mapping[bytes, StatePart], token_bytes: TokenBytes
 ) -> SnapshotMeta:
@@ -45,8 +56,9 @@ def apply_tail(
 
     :raises StateUnusable: an entry is malformed.
     """
+    converted = [convert(entry) for entry in tail]
     try:
-        steps = decode_steps([convert_entry(entry) for entry in tail])
+        steps = decode_steps([each.entry for each in converted])
     except UnsupportedEntry as error:
         raise StateUnusable(str(error)) from error
     writer = StateWriter(
@@ -60,60 +72,79 @@ def apply_tail(
     with closing(writer):
         last = steps[-1] if steps else writer.meta
         outcomes = writer.apply([*steps, Step(last.index + 1, last.term)])
-    if refusals := list(_refusals(tail, steps, outcomes)):
-        _report(state, refusals, f"/refused-in-upgrade-{writer.meta.index}", token_bytes)
+    results = list(map(_result, converted, steps, outcomes[:-1], strict=True))
+    with closing(state.writer(_BUSY_SECONDS)) as connection:
+        connection.execute("BEGIN IMMEDIATE")
+        transaction = Transaction(connection)
+        for command in _replacements_for_tasks(results):
+            transaction.apply(command)
+        transaction.flush()
+        if refusals := _new_refusals(results):
+            _report(connection, refusals, f"/refused-in-upgrade-{writer.meta.index}", token_bytes)
+        connection.execute("COMMIT")
     return writer.meta
 
 
-def _refusals(tail: Sequence[Entry], steps: Sequence[Step], outcomes: Sequence[Outcome]) -> Iterator[_Refusal]:
-    """Yield the users' commands that today's rules have refused, and that their own release may have accepted."""
-    has_diverged = False
-    for entry, step, outcome in zip(tail, steps, outcomes, strict=False):
-        request = step.request
-        if request is None or not request.client or not request.command.startswith(METADATA):
+def _result(converted: Converted, step: Step, outcome: Outcome) -> _Result:
+    request = step.request
+    if request is None or not request.client or not request.command.startswith(METADATA):
+        return _Result(converted)
+    command = decode_command(request.command.removeprefix(METADATA))
+    if not isinstance(outcome, bytes):
+        return _Result(converted._replace(tasks=()))  # its session had expired, under any rules
+    try:
+        return _Result(converted, command, decode_outcome(command, outcome))
+    except CallFSError as error:
+        return _Result(converted, command, error=error)
+
+
+def _replacements_for_tasks(results: Sequence[_Result]) -> Iterator[Command[Any]]:
+    for result in results:
+        for inode_id, task in result.converted.tasks if result.error is None else ():
+            yield from commands_for(inode_id or result.value.inode.id, task)
+
+
+def _new_refusals(results: Sequence[_Result]) -> list[_Refusal]:
+    """Return the users' commands that today's rules have refused, and that their own release may have accepted."""
+    refusals: list[_Refusal] = []
+    for converted, command, _, error in results:
+        if command is None or error is None or not hasattr(command, "principal"):
             continue
-        command = decode_command(request.command.removeprefix(METADATA))
-        if isinstance(outcome, bytes) and hasattr(command, "principal") and followed_other_rules(entry):
-            try:
-                decode_outcome(command, outcome)
-            except CallFSError as error:
-                if has_diverged := has_diverged or not _is_routine(command, error):
-                    yield entry.index, command, error
+        # After the first such refusal, the tree differs from the one that the old version had.
+        if refusals or (converted.followed_other_rules and not _is_routine(error)):
+            refusals.append((converted.entry.index, command, error))
+    return refusals
 
 
-def _is_routine(command: Command[Any], error: CallFSError) -> bool:
+def _is_routine(error: CallFSError) -> bool:
     """Return whether a refusal follows from the tree alone, so that every release gave it for the same tree."""
-    is_repeated = NEEDED_ACCOUNTS in error.details or (
-        isinstance(error, ContentMoved) and getattr(command, "is_guess", False)
-    )
-    return is_repeated or isinstance(error, FileAlreadyExists | FileNotFound | PreconditionFailed)
+    kinds = ContentMoved, FileAlreadyExists, FileNotFound, PreconditionFailed
+    return isinstance(error, kinds) or NEEDED_ACCOUNTS in error.details
 
 
-def _report(state: DatabaseFile, refusals: Sequence[_Refusal], directory: str, token_bytes: TokenBytes) -> None:
+def _report(
+    connection: sqlite3.Connection, refusals: Sequence[_Refusal], directory: str, token_bytes: TokenBytes
+) -> None:
     """Log the refused commands, keep the content of the refused writes, and store the record for an alarm."""
-    at = refusals[-1][1].at
-    with closing(state.writer(_BUSY_SECONDS)) as connection:
-        connection.execute("BEGIN IMMEDIATE")
-        transaction, examples, kept = Transaction(connection), [], 0
-        for index, command, error in refusals:
-            change = f"{command.__struct_config__.tag} {getattr(command, 'path', getattr(command, 'source', ''))}"
-            examples.append(f"{change.strip()} ({error.code})")
-            _log.warn(
-                "the upgrade has refused a change of the old version: {change}: {reason}",
-                event="raft_takeover_refused",
-                change=change.strip(),
-                reason=error.message,
-                index=index,
-            )
-            # A client may have repeated the write with the same content.
-            if isinstance(command, CreateFile | PutFile) and not named_blobs(connection, command.blob.ids()):
-                kept += _keep_content(transaction, command, directory, index, token_bytes)
-                transaction.flush()
-        changes = RefusedChanges(len(refusals), tuple(examples[:_MAX_EXAMPLES]), directory if kept else None)
-        write = REFUSED_CHANGES.create(paths.name(directory), changes)
-        transaction.apply(WriteRecords(at=at, lock="refused changes", writes=(write,)))
-        transaction.flush()
-        connection.execute("COMMIT")
+    transaction, examples, kept = Transaction(connection), [], 0
+    for index, command, error in refusals:
+        path = getattr(command, "path", None) or getattr(command, "source", "")
+        change = f"{command.__struct_config__.tag} {path}".strip()
+        examples.append(f"{change} ({error.code})")
+        _log.warn(
+            "the upgrade has refused a change of the old version: {change}: {reason}",
+            event="raft_takeover_refused",
+            change=change,
+            reason=error.message,
+        )
+        # A client may have repeated the write with the same content.
+        if isinstance(command, CreateFile | PutFile) and not named_blobs(connection, command.blob.ids()):
+            kept += _keep_content(transaction, command, directory, index, token_bytes)
+            transaction.flush()
+    changes = RefusedChanges(len(refusals), tuple(examples[:_MAX_EXAMPLES]), directory if kept else None)
+    write = REFUSED_CHANGES.create(paths.name(directory), changes)
+    transaction.apply(WriteRecords(at=refusals[-1][1].at, lock="refused changes", writes=(write,)))
+    transaction.flush()
 
 
 def _keep_content(

@@ -13,6 +13,7 @@ from callfs.cluster.log.lost_majority import Recovery
 from callfs.errors import MetadataUnavailable, UpgradeWaiting
 from callfs.metadata.raft.state_files import current_state
 from callfs.metadata.refused_changes import REFUSED_CHANGES
+from callfs.metadata.sqlite.statements import INLINE_CONTENTS
 from callfs.offline.store_files import read_snapshot_meta
 from tests.cluster.nodes import logged, until
 from tests.migrations.raft.old_clusters import SAMPLES, equal_rows, old_cluster, rows
@@ -235,20 +236,30 @@ class TakeoverTests(TestCase):
             await assert_serves([self.first, self.third])
         assert ["checksum" in line for line in lines] == [True]
 
-    async def test_the_only_intact_inline_content_survives(self):
-        """The copy comes from a node on which it is damaged. One other node downloads it, and one comes late."""
-        intact = [set(map(repr, rows(place.folder)["contents"])) for place in self.places]
-        self.corrupt(self.first, "UPDATE contents SET data = zeroblob(length(data))")
-        await start([self.first, self.third])
+    async def keeps_intact_inline_content(self, first):
+        """The copy comes from a node on which all inline content is damaged."""
+        intact = {blob_id: data for _, blob_id, data in rows(self.third.folder)["contents"]}
+        inline = f"SELECT blob_id FROM ({INLINE_CONTENTS})"
+        self.corrupt(self.first, f"UPDATE contents SET data = zeroblob(length(data)) WHERE blob_id IN ({inline})")
+        await start(first)
+        await first[-1].store()
+        if self.third not in first:
+            await self.third.start()
         await self.third.store()
-        await self.second.start()
-        await self.second.store()
-        kept = {row[0] for row in rows(self.first.folder)["contents"]}
-        for number in (1, 2):
-            now = set(map(repr, rows(self.places[number].folder)["contents"]))
-            survivors = {row for row in intact[number] & intact[0] if any(repr(each) in row for each in kept)}
-            assert survivors
-            assert survivors <= now
+        now = {blob_id: data for _, blob_id, data in rows(self.third.folder)["contents"] if blob_id in intact}
+        assert len(now) > 50
+        assert now.items() <= intact.items()
+
+    async def test_a_download_keeps_intact_inline_content(self):
+        await self.keeps_intact_inline_content([self.first, self.third])
+
+    async def test_a_late_node_keeps_intact_inline_content(self):
+        def no_space(step):
+            if step == "takeover.copied":
+                raise OSError(errno.ENOSPC, "No space left on device")
+
+        self.second.reached = no_space  # otherwise its copy might be chosen
+        await self.keeps_intact_inline_content([self.first, self.second])
 
     async def test_a_recovery_from_a_lost_majority_ends_the_wait(self):
         await self.first.start()

@@ -1,0 +1,136 @@
+"""The end of an old log is applied under today's rules, and the durable steps around that."""
+
+import secrets
+from contextlib import closing
+
+import msgspec
+import pytest
+
+from callfs.cluster.interfaces import StateUnusable
+from callfs.cluster.log.file import LogFile
+from callfs.encryption.keys import Keyring
+from callfs.locks.raft.service import LOCKS
+from callfs.locks.raft.table import LockTable
+from callfs.metadata.raft.codec import encode_command
+from callfs.metadata.raft.execute import METADATA
+from callfs.metadata.raft.state_files import StateDirectory
+from callfs.metadata.refused_changes import REFUSED_CHANGES, RefusedChanges
+from callfs.metadata.sqlite import queries
+from callfs.metadata.storage.stored import S3, stored_of
+from callfs.migrations.raft.files import TakeoverFiles
+from callfs.migrations.raft.tail import apply_tail
+from callfs.raft.messages import Entry, EntryKind
+from callfs.sharing import Intent, is_private
+from tests.migrations.raft.old_clusters import unpack_directories
+from tests.support.commands import Commands
+from tests.support.disk_calls import DiskCalls
+
+FORMAT_1, FORMAT_2, FORMAT_7 = 1, 5, 10
+"""The command versions in their logs."""
+
+
+@pytest.fixture
+def make():
+    return Commands()
+
+
+@pytest.fixture
+def applied(tmp_path):
+    """Apply commands or their fields as the tail of an old log, and return a connection to the result."""
+    with closing(StateDirectory(tmp_path, secrets.token_bytes, 1.0)) as directory:
+        state = directory.open()
+        with closing(state.reader(may_wait=True)) as connection:
+
+            def apply(version, *commands):
+                requests = [(0, 0, 0, 1, 0, b"nonce")]
+                for number, each in enumerate(commands, 1):
+                    data = msgspec.msgpack.encode(each) if isinstance(each, dict) else encode_command(each)
+                    requests.append((1, number, number, 1, version, METADATA + data))
+                encoded = map(msgspec.msgpack.encode, requests)
+                tail = [Entry(index, 1, EntryKind.COMMAND, data) for index, data in enumerate(encoded, 1)]
+                assert apply_tail(state, tail, {}, secrets.token_bytes).index == len(tail) + 1
+                assert queries.verify(connection) == []
+                return connection
+
+            yield apply
+
+
+def fields(command, **more):
+    return msgspec.msgpack.decode(encode_command(command)) | more
+
+
+def refused(connection):
+    rows = connection.execute("SELECT value FROM records WHERE key LIKE ?", (REFUSED_CHANGES.prefix + "%",))
+    return [msgspec.msgpack.decode(value, type=RefusedChanges) for (value,) in rows]
+
+
+def test_private_uploads_stay_private(applied, make):
+    writes = [make.put(f"/{intent.name}", readers=intent) for intent in (Intent.PRIVATE, Intent.LOCAL)]
+    connection = applied(FORMAT_7, *writes, make.create("/mode", mode=0o600), make.create("/shared"))
+    found = {
+        name: is_private(queries.get(connection, f"/{name}").mode)
+        for name in ("PRIVATE", "LOCAL", "mode", "shared")
+    }
+    assert found == {"PRIVATE": True, "LOCAL": True, "mode": True, "shared": False}
+
+
+def test_the_content_of_a_refused_write_is_kept_for_administrators(applied, make):
+    """In format 1, a private directory kept nobody out."""
+    small, large = make.create("/d/small", "bob", **make.small(b"notes")), make.create("/d/large", "bob")
+    closed = make.create("/d/f", "alice"), make.change("/d", "alice", mode=0o700)
+    connection = applied(FORMAT_1, *closed, small, large, make.move("/d/small", "/moved", "bob"))
+    (changes,) = refused(connection)
+    assert (changes.count, changes.examples[0]) == (3, "create_file /d/small (PERMISSION_DENIED)")
+    directory, *files = (queries.get(connection, changes.directory + name) for name in ("", "/4-small", "/5-large"))
+    assert [(each.owner, is_private(each.mode)) for each in (directory, *files)] == [("root", True)] * 3
+    assert [each.blob for each in files] == [small.blob, large.blob]
+    assert queries.get_content(connection, small.blob.id) == b"notes"
+
+
+@pytest.mark.parametrize("version", [FORMAT_1, FORMAT_7])
+def test_a_refusal_that_the_old_version_gave_too_raises_no_alarm(applied, make, version):
+    commands = [make.create("/f", "alice"), make.create("/f", "alice"), make.remove("/missing", "alice")]
+    if version == FORMAT_7:
+        commands.append(make.put("/f", "bob"))
+    assert refused(applied(version, *commands)) == []
+
+
+def test_replication_tasks_become_goals(applied, make):
+    task = {"target": {"kind": "s3"}, "by": "node-1"}
+    postpone = {"command": "postpone_replication", "at": 1, "blob_id": "x", "due_at": 2}
+    writes = make.create("/overwritten"), fields(make.put("/overwritten"), replicate=task)
+    connection = applied(FORMAT_2, *writes, postpone, fields(make.create("/plain"), replicate=None))
+    goals = [stored_of(queries.get(connection, path)).goal for path in ("/overwritten", "/plain")]
+    assert [each.replica for each in goals] == [S3, None]
+
+
+@pytest.fixture
+def files(tmp_path):
+    """The files of the first and the last node of a sample."""
+    unpack_directories("format-7/plain", tmp_path)
+    logs = [LogFile(tmp_path / name, name) for name in ("node-1", "node-3")]
+    parts = {"new_parts": lambda: {LOCKS: LockTable()}, "keys": Keyring(), "failpoint": lambda _: None}
+    yield [
+        TakeoverFiles(log, log.open(secrets.token_bytes), token_bytes=secrets.token_bytes, **parts) for log in logs
+    ]
+    for log in logs:
+        log.close()
+
+
+def test_a_copy_is_durable_before_it_counts(files, tmp_path):
+    first, last = files
+    with DiskCalls(tmp_path) as preparing:
+        copy = first.prepare()
+    last.append(copy, first.read(copy, 0, copy.size))
+    with DiskCalls(tmp_path) as completing:
+        assert last.complete(copy) == copy
+    for calls, node in ((preparing, "node-1"), (completing, "node-3")):
+        assert calls.seen[-2:] == [("fsync", f"{node}/state/state-{copy.id}.sqlite3"), ("fsync", f"{node}/state")]
+
+
+def test_a_download_that_differs_is_refused(files):
+    first, last = files
+    copy = first.prepare()
+    last.append(copy, first.read(copy, 0, copy.size - 1) + b"\x01")
+    with pytest.raises(StateUnusable, match="checksum"):
+        last.complete(copy)
