@@ -292,6 +292,9 @@ class UpgradeWaiting(MetadataUnavailable):
     :param nodes: the IDs of those nodes.
     """
 
+    STATUS_PREFIX = "waiting for other nodes: "
+    """Precedes the message in the status of the systemd unit, where ``callfs setup`` looks for it."""
+
     def __init__(self, message: str, nodes: Sequence[str]) -> None:
         super().__init__(message)
         self.nodes = tuple(nodes)

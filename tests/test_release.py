@@ -70,10 +70,10 @@ def test_source_passes() -> None:
     assert done.returncode == 0, done.stderr
 
 
-def test_every_earlier_release_has_a_revision() -> None:
+def test_the_previous_release_has_a_revision() -> None:
     """The tests would otherwise keep upgrading from an older release than the previous one."""
     released = re.findall(r"(?m)^(\d\S+)\n-{4,}$", (SOURCE / "CHANGELOG.rst").read_text())
-    assert list(REVISIONS) == [each for each in reversed(released) if each != __version__]
+    assert [each for each in released if each != __version__][:1] in ([], list(REVISIONS)[-1:])
 
 
 def test_wrong_tag_fails_the_command() -> None:

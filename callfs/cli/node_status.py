@@ -12,7 +12,7 @@ from callfs.backends.localfs.root import DataDirectory, RootUnusable
 from callfs.cli.administrator import local_client
 from callfs.cli.connect import connect
 from callfs.cli.running_daemon import running_pid
-from callfs.cli.status_report import fetch_report
+from callfs.cli.status_report import fetch_report, upgrade_step
 from callfs.client import CallFSError
 from callfs.config.schema import Config
 from callfs.jobs.health.backups import check_backups, check_scheduled_backup
@@ -31,6 +31,8 @@ PROBE_TIMEOUT_SECONDS = 5.0
 
 def explain_failure(config: Config, error: CallFSError) -> Finding:
     """Return the reason why the daemon of a configuration did not report its status."""
+    if (step := upgrade_step(error)) is not None:
+        return Finding(Code.DAEMON_UNREACHABLE, about(Kind.DAEMON), str(error), step, Verdict.UNKNOWN)
     if config.raft_metadata:
         with suppress(CallFSError):  # this route works before the node is ready
             view = connect(config, timeout_seconds=PROBE_TIMEOUT_SECONDS).get("/v1/internal/raft/status")

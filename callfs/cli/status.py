@@ -13,9 +13,8 @@ from callfs.cli.files.failures import UsageFailure, report_failures
 from callfs.cli.light import require_server
 from callfs.cli.notifications import Attempts, print_attempts
 from callfs.cli.options import config_path, load_configuration
-from callfs.cli.status_report import fetch_report, render, unreachable_report
+from callfs.cli.status_report import fetch_report, render, unreachable_report, upgrade_step
 from callfs.client import AuthenticationFailed, CallFSError, PermissionDenied
-from callfs.storage.finding_codes import Verdict
 
 
 @click.command()
@@ -67,8 +66,6 @@ def status(
             return
         report = _of_node() if uses_configuration(server) else _of_server(server)
         report.setdefault("nodes", None)
-        # An older server reports only the verdict.
-        report.setdefault("needs_action", report["verdict"] not in (Verdict.SAFE, Verdict.CONTENT_SAFE))
         if as_json:
             click.echo(json.dumps(report, indent=2, ensure_ascii=False))
         else:
@@ -84,6 +81,8 @@ def _of_server(server: str) -> dict[str, Any]:
         except AuthenticationFailed, PermissionDenied:
             raise
         except CallFSError as error:
+            if (step := upgrade_step(error)) is not None:
+                return unreachable_report(str(error), step)
             step = "run callfs status -c FILE on a node, where FILE is usually /etc/callfs/config.yaml"
             return unreachable_report(str(error), step)
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from callfs.cli.output import optional_size, table
 from callfs.cli.polling import poll
-from callfs.client import CallFSError, Client
+from callfs.client import ApiError, CallFSError, Client
 from callfs.storage.finding_codes import SUMMARIES, Code, Kind, Verdict, about
 
 _SETTLE_SECONDS = 3
@@ -30,6 +30,12 @@ def fetch_report(client: Client) -> dict[str, Any]:
         with suppress(CallFSError):
             report["nodes"] = client.nodes()
     return report
+
+
+def upgrade_step(error: CallFSError) -> str | None:
+    """Return the next step if a node gave no report because it waits for the upgrade of others."""
+    nodes = error.details.get("waiting_for") if isinstance(error, ApiError) else None
+    return f"upgrade CallFS on {', '.join(nodes)}; this node then starts by itself" if nodes else None
 
 
 def unreachable_report(reason: str, next_step: str) -> dict[str, Any]:

@@ -95,7 +95,7 @@ class NodeKeys:
 
     async def mark(self, candidate: Fingerprints) -> None:
         """
-        Make older versions refuse the data directory and the bucket, and record the store's fingerprints in both.
+        Mark the data directory and the bucket as encrypted, and record the store's fingerprints in both.
 
         :param candidate: a key that is about to be enabled. It must not conflict with any key that they have had.
         """

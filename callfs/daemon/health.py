@@ -253,9 +253,7 @@ class NodeReports:
             body = await read_small(response, self._context.clock, timeout_seconds)
             if response.code == 401:
                 raise SecretRejected(f"it responded with status 401 {parse_error(body).text}".rstrip())
-            if response.code == 404:
-                raise PeerUnavailable("it runs an older version, which cannot report its health")
-            if response.code == 503 and "too many connections" in parse_error(body).text:  # 0.6.0 has only the text
+            if response.code == 503 and parse_error(body).busy:
                 raise TooManyConnections("it has too many connections")
             if response.code != 200:
                 raise PeerUnavailable(f"it responded with status {response.code} {parse_error(body).text}".rstrip())

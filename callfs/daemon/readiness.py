@@ -91,6 +91,8 @@ class ReadinessChecks:
         metadata: dict[str, Any] = {"ok": ready, "type": self._config.metadata_store.type}
         locks: dict[str, Any] = {"ok": ready, "type": self._config.dlm.type}
         backends: dict[str, Any] = {"ok": ready}
+        if (waiting := self._node.site.upgrade_wait) is not None:
+            metadata |= {"message": waiting.message, "waiting_for": list(waiting.nodes)}
         if ready:
             # Run the checks concurrently: each may take its full timeout, and the caller will not wait for the sum.
             pending = (self._store_state(), self._locks_state(), self._backends_state(in_background))
@@ -116,7 +118,7 @@ class ReadinessChecks:
             states[LOCAL_BACKEND] = await self._disk_state(self._node.disk)
         if self._node.bucket is not None:
             states[S3_BACKEND] = await self._s3_state(self._node.bucket, in_background)
-        # A backend that only stores replicas is not required: replications stay queued until it recovers.
+        # A backend that only stores replicas is not required: they are added once it recovers.
         needed = {LOCAL_BACKEND, self._config.backend.default_backend}
         unavailable = [name for name, state in states.items() if not state["ok"]]
         found: dict[str, Any] = {"ok": needed.isdisjoint(unavailable), **states}

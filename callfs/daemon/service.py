@@ -57,6 +57,7 @@ from callfs.errors import (
     OutcomeUnknown,
     PeerUnavailable,
     StartupError,
+    UpgradeWaiting,
 )
 from callfs.jobs.duplicate_id import DuplicateIdWatch
 from callfs.jobs.heartbeat import Heartbeat
@@ -332,8 +333,14 @@ class NodeService(Service):
         while not self._is_stopping:
             try:
                 await step()
+                self._end_upgrade_wait()
                 return
+            except UpgradeWaiting as waiting:
+                if waiting.message != last_reason:
+                    last_reason = waiting.message
+                    self._begin_upgrade_wait(waiting)
             except (MetadataUnavailable, OutcomeUnknown) as error:
+                self._end_upgrade_wait()
                 if error.message != last_reason:
                     last_reason = error.message
                     self._log.warn(
@@ -345,6 +352,18 @@ class NodeService(Service):
             if not self._is_stopping:
                 await deferLater(self._reactor, _STORE_RETRY_SECONDS)
         raise _Interrupted
+
+    def _begin_upgrade_wait(self, waiting: UpgradeWaiting) -> None:
+        """Tell the log, the clients and the supervisor which nodes this one waits for."""
+        self._log.warn("{reason}", event="upgrade_waiting", reason=waiting.message, nodes=list(waiting.nodes))
+        self._node.site.upgrade_wait = waiting
+        self._report_status(UpgradeWaiting.STATUS_PREFIX + waiting.message)
+        self._supervisor.waiting()
+
+    def _end_upgrade_wait(self) -> None:
+        if self._node.site.upgrade_wait is not None:
+            self._node.site.upgrade_wait = None
+            self._report_status("starting")
 
     async def _start_raft(self) -> None:
         """Start the Raft node, if the metadata is stored in Raft."""

@@ -1,8 +1,8 @@
 """
 Status notifications to systemd. They have no effect unless the daemon's unit has ``Type=notify``.
 
-systemd considers the daemon started once it is ready, shows what it is waiting for in ``systemctl status``, and
-restarts it if its heartbeats stop (``WatchdogSec=``). See sd_notify(3).
+systemd considers the daemon started once it is ready or waits for other nodes, shows what it is waiting for in
+``systemctl status``, and restarts it if its heartbeats stop (``WatchdogSec=``). See sd_notify(3).
 
 No library is used: systemd-python is a C extension, and sdnotify would replace only a few lines.
 """
@@ -51,6 +51,14 @@ class Supervisor:
     def ready(self) -> None:
         """Report that the daemon is ready to serve requests."""
         self._is_starting = False
+        self._notify("READY=1")
+
+    def waiting(self) -> None:
+        """
+        End systemd's start job although the node is not ready, because it waits for the upgrade of other nodes.
+
+        Their operator must not wait for this one. A reload of systemd would also end a start that takes this long.
+        """
         self._notify("READY=1")
 
     def reloading(self) -> None:

@@ -333,7 +333,7 @@ class IMetadataStore(Interface):
 
 
 class StoreUnusable(StartupError):
-    """Raised when the store is corrupt, belongs to another program, or was written by a newer version."""
+    """Raised when the store is corrupt, belongs to another program, or has a later format."""
 
 
 class WrongStore(StoreUnusable):

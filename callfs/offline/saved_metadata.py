@@ -19,6 +19,10 @@ version has raised the store's *format*. The copy is therefore put back only ove
   copy's format in the file ``opened``.
 - A rollback keeps the current files if ``opened`` is missing, or if the format is still the recorded one.
 
+The previous program may also know the copy, and discard it when it becomes ready. A further marker beside the
+directory therefore says that the upgrade is unfinished. Its name has the new format, so no other format removes it.
+The new node then makes the copy again.
+
 Only the holder of the database's lock changes these files. All functions block.
 """
 
@@ -34,6 +38,7 @@ from urllib.parse import quote
 from callfs.backends.localfs.identity import ENCRYPTED_VERSION
 from callfs.config.schema import Config
 from callfs.errors import StartupError
+from callfs.formats import FORMAT
 from callfs.metadata.sqlite.errors import is_damaged
 from callfs.metadata.sqlite.file_lock import FileLock
 from callfs.runtime.durable_files import make_directory, replace_durably, sync_path
@@ -54,19 +59,25 @@ class SavedMetadata:
         self._identity = None if root is None else root / "identity.json"
         self._saved, self._restoring = self.directory / "saved", self.directory / "restoring"
         self._opened = self.directory / "opened"
+        self._pending = self._companion(f"-upgrade-to-{FORMAT}")
 
     def _companion(self, suffix: str) -> Path:
         return self.database.with_name(self.database.name + suffix)
 
     @property
     def is_saved(self) -> bool:
-        """Whether the copy is complete, and no node has become ready since it was made."""
-        return exists(self._saved)
+        """Whether a copy was completed, and no node of the new version has become ready since."""
+        return exists(self._saved) or (exists(self._pending) and not self.is_restoring)
 
     @property
     def is_restoring(self) -> bool:
         """Whether :meth:`restore` has begun, and :meth:`discard` has not followed."""
         return exists(self._restoring)
+
+    @property
+    def paths(self) -> tuple[Path, Path]:
+        """The directory, and the marker beside it."""
+        return self.directory, self._pending
 
     @property
     def size(self) -> int:
@@ -111,6 +122,11 @@ class SavedMetadata:
     def save(self) -> None:
         """Replace the copy durably."""
         self.discard()
+        self._copy_all()
+        replace_durably(self._pending, b"")
+
+    def _copy_all(self) -> None:
+        self._delete_directory()
         make_directory(str(self.directory))
         self._update_copies()
         sync_path(self.directory.parent)
@@ -130,7 +146,9 @@ class SavedMetadata:
 
     def mark_opened(self) -> None:
         """Add any changes of the previous program to the copy. Call this before the new version opens the store."""
-        if self._is_format_raised():
+        if not exists(self._saved):
+            self._copy_all()
+        elif self._is_format_raised():
             return
         self._opened.unlink(missing_ok=True)  # a partly updated copy must not be put back
         sync_path(self.directory)
@@ -143,6 +161,8 @@ class SavedMetadata:
 
         This continues an interrupted call, and needs no free space for the database.
         """
+        if not (self.is_restoring or exists(self._saved)):
+            return  # the previous program has discarded the copy, so it can use the store
         if not self.is_restoring:
             if not self._is_format_raised():
                 for copy in matching(self.directory, "*.copy"):
@@ -169,6 +189,12 @@ class SavedMetadata:
 
     def discard(self) -> None:
         """Make the copy unusable durably, and then delete it."""
+        if exists(self._pending):
+            self._pending.unlink()
+            sync_path(self._pending.parent)
+        self._delete_directory()
+
+    def _delete_directory(self) -> None:
         if not exists(self.directory):
             return
         self._saved.unlink(missing_ok=True)
@@ -196,7 +222,7 @@ def refuse_during_upgrade(config: Config) -> None:
     if (copy := saved_metadata_of(config)) is not None and copy.is_saved:
         raise StartupError(
             "an upgrade is unfinished until the node has been ready once; start it, or run 'callfs setup'. To give "
-            f"up the return to the previous version instead, delete {copy.directory}"
+            f"up the return to the previous version instead, delete {' and '.join(map(str, copy.paths))}"
         )
 
 

@@ -250,18 +250,6 @@ def released_code(tmp_path_factory, needs_tools):
 
 
 @pytest.fixture(scope="module")
-def format_6_code(tmp_path_factory, needs_tools):
-    """A directory with the package of the last release before format 7."""
-    return extract_release(tmp_path_factory.mktemp("released"), "0.6.0")
-
-
-@pytest.fixture(scope="module")
-def format_5_code(tmp_path_factory, needs_tools):
-    """A directory with the package of the last release before format 6."""
-    return extract_release(tmp_path_factory.mktemp("released"), "0.5.0")
-
-
-@pytest.fixture(scope="module")
 def format_4_code(tmp_path_factory, needs_tools):
     """A directory with the package of the last release before format 5."""
     return extract_release(tmp_path_factory.mktemp("released"), "0.4.0")

@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import sqlite3
 import sys
 from contextlib import closing, suppress
@@ -10,12 +11,13 @@ from itertools import count
 import pytest
 
 from callfs.backends.localfs.identity import ENCRYPTED_VERSION
+from callfs.formats import FORMAT
 from callfs.offline.saved_metadata import SavedMetadata
 from tests.acceptance.test_backup import command
 from tests.acceptance.test_workers_by_default import NO_PROCESSES, SERVER
 from tests.support.disk_calls import DiskCalls
 
-COPY = "db-before-upgrade"
+COPY, PENDING = "db-before-upgrade", f"db-upgrade-to-{FORMAT}"
 
 
 def write_store(directory, schema, row, layout=1, is_killed=True):
@@ -33,7 +35,7 @@ def write_store(directory, schema, row, layout=1, is_killed=True):
 
 
 def files_in(directory):
-    files = (each for each in directory.iterdir() if each.is_file() and each.name != "db-shm")
+    files = (each for each in directory.iterdir() if each.is_file() and each.name not in ("db-shm", PENDING))
     return {each.name: content for each in files if (content := each.read_bytes())}
 
 
@@ -42,7 +44,8 @@ def test_each_state_is_durable_before_the_next(tmp_path):
     with DiskCalls(tmp_path) as calls:
         copy.save()
     copies = [f"{COPY}/{name}.copy" for name in ("db", "db-wal", "identity.json")]
-    assert [each.path for each in calls.of("fsync")] == [*copies, COPY, ".", f"{COPY}/saved.new", COPY]
+    markers = [f"{COPY}/saved.new", COPY, f"{PENDING}.new", "."]
+    assert [each.path for each in calls.of("fsync")] == [*copies, COPY, ".", *markers]
 
     with DiskCalls(tmp_path) as calls:
         copy.mark_opened()
@@ -52,13 +55,14 @@ def test_each_state_is_durable_before_the_next(tmp_path):
     with DiskCalls(tmp_path) as calls:
         copy.restore()
         copy.discard()
-    assert calls.seen[:17] == [
+    assert calls.seen[:19] == [
         *(("rename", f"{COPY}/restoring"), ("fsync", COPY)),
         *(("unlink", "db"), ("fsync", ".")),
         *(("fsync", "identity.json.new"), ("rename", "identity.json"), ("fsync", ".")),
         *(("unlink", copies[2]), ("fsync", COPY)),
         *(("rename", "db-wal"), ("fsync", "."), ("fsync", COPY)),
         *(("rename", "db"), ("fsync", "."), ("fsync", COPY)),
+        *(("unlink", PENDING), ("fsync", ".")),
         *(("unlink", f"{COPY}/restoring"), ("fsync", COPY)),
     ]
 
@@ -97,6 +101,8 @@ def test_a_restore_continues_after_any_interruption(tmp_path, monkeypatch, is_ki
         "new old-encrypting",
         "new old new-migrating new",
         "old new-marking-directory",
+        "old-discarding",
+        "new old-discarding new-migrating",
     ],
 )
 def test_a_rollback_keeps_the_changes_of_the_previous_program(tmp_path, runs, is_killed):
@@ -108,6 +114,9 @@ def test_a_rollback_keeps_the_changes_of_the_previous_program(tmp_path, runs, is
         schema += run.endswith("migrating")
         layout = {"old-encrypting": ENCRYPTED_VERSION, "new-marking-directory": 99}.get(run, layout)
         write_store(tmp_path, schema, run, layout, is_killed)
+        if run == "old-discarding":
+            shutil.rmtree(copy.directory)
+        assert copy.is_saved
     copy.restore()
     with closing(sqlite3.connect(copy.database)) as database:
         rows = [name for (name,) in database.execute("SELECT name FROM rows") if name != "new"]
@@ -144,4 +153,4 @@ def test_nothing_is_changed_for_good_until_the_node_is_ready(start_daemon):
 
     copy.save()
     assert len(node.start().client().content("/file")) == 200_000
-    assert not any(each.exists() for each in (copy.directory, *leftovers))
+    assert not any(each.exists() for each in (*copy.paths, *leftovers))

@@ -265,6 +265,20 @@ def test_an_upgrade_keeps_the_scale(namespace, case):
     assert ("replicas:" in namespace.run(TEMPLATE, ACCEPTED[case])) == (case == "stateless")
 
 
+def test_another_minor_version_replaces_all_pods(namespace):
+    def unavailable_with(tag):
+        namespace.run(
+            f"helm upgrade --install callfs etc/helm/callfs --set image.tag={tag} --values -", ACCEPTED["stateless"]
+        )
+        return namespace.get("deployment", "callfs")["spec"]["strategy"]["rollingUpdate"]["maxUnavailable"]
+
+    tags = ("0.8.0", "0.8.1", "0.9.0", "0.9.0", "0.10.0-rc1", "latest")
+    assert [unavailable_with(tag) for tag in tags] == [0, 0, "100%", 0, "100%", "100%"]
+    namespace.run("kubectl label deployment callfs --overwrite app.kubernetes.io/version=0.7.0")
+    namespace.run("helm upgrade callfs etc/helm/callfs --reuse-values --force-conflicts")
+    assert namespace.get("deployment", "callfs")["spec"]["strategy"]["rollingUpdate"]["maxUnavailable"] == "100%"
+
+
 def test_the_backup_runs_beside_the_node_but_gets_no_requests(namespace):
     namespace.run(INSTALL, ACCEPTED["standalone with options"])
     pod = namespace.get("cronjob", "callfs-backup")["spec"]["jobTemplate"]["spec"]["template"]

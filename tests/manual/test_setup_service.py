@@ -97,16 +97,40 @@ def test_replacing_the_package(machine):
     wants = "/etc/systemd/system/multi-user.target.wants"
     machine.run(f"mkdir -p {wants}; ln -s /lib/systemd/system/callfs-sync@.service {wants}/callfs-sync@a.service")
     machine.run("rm /lib/systemd/system/callfs*")
-    machine.write("/var/lib/dpkg/info/callfs.postrm", f"rm {CONFIG}\n")
     machine.run(f"{on_first(machine, 'start', 'echo $2 > /run/started; exit')} {callfs} setup --install-only --yes")
     assert (machine.read(CONFIG), machine.read("/run/started")) == (configuration, "callfs-sync@a.service\n")
-    assert not machine.path("/var/lib/dpkg/info/callfs.postrm").exists()
+
+
+WAITING = """
+
+def _open_store(self, expected_id, open_store=IdentityChecks.open_store):
+    if os.path.exists("/run/others"):
+        raise UpgradeWaiting("the upgrade waits for node-2", ["node-2"])
+    return open_store(self, expected_id)
+
+
+IdentityChecks.open_store = _open_store
+"""
+
+
+def test_a_node_that_waits_for_others_has_succeeded(bare):
+    bare.run(f"{create_venv(bare, '/opt/venv')} setup --install-only --yes; systemctl start callfs")
+    setup = f"{create_tree(bare, '1-a')} setup --yes"
+    service = bare.run("echo /opt/callfs/1-a/lib/*/site-packages/callfs/daemon/service.py").strip()
+    with bare.path(service).open("a") as module:
+        module.write(WAITING)
+    for command in (f"touch /run/others; {setup}", f"{setup} --install-only"):
+        assert "The node is waiting: the upgrade waits for node-2" in bare.run(command)
+    fail(bare, f"{setup} --no-backup", 1, "a waiting node cannot be configured; repeat --no-backup later")
+    bare.run("rm /run/others")
+    bare.wait_for("callfs healthcheck")
+    assert running_tree(bare) == "1-a"
 
 
 def test_a_program_returns_without_the_metadata_elsewhere(bare):
     bare.run(f"{create_venv(bare, '/opt/venv')} setup --install-only --yes; systemctl start callfs")
     upgrade = f"{create_tree(bare, '1-a')} setup --install-only"
-    fail(bare, upgrade, 2, "save the metadata with 'callfs metadata export FILE'")
+    fail(bare, upgrade, 2, "first make a backup with that version")
     fail(bare, f"{on_first(bare, 'restart', 'exit 1')} {upgrade} --yes", 1, "installation is running again")
     assert "ExecStart=/opt/venv/" in bare.read(UNIT)
 

@@ -1,5 +1,5 @@
 """
-The self-contained file is upgraded from the previous release, undoes a failed upgrade, and is downgraded.
+The self-contained file is upgraded from the previous release, and undoes a failed upgrade.
 
 ``make test-bundle`` repeats the failures under the real systemd, which also restarts the node.
 """
@@ -10,8 +10,7 @@ import pytest
 
 from tests.manual.test_setup import SELF_SIGNED, fail, on_first
 from tests.manual.test_setup_service import KILL, bare, create_tree, running_tree  # noqa: F401
-from tests.support.manual import block
-from tests.support.releases import PREVIOUS_RELEASE, extract_release
+from tests.support.releases import extract_release
 
 pytestmark = pytest.mark.timeout(400)
 
@@ -51,9 +50,8 @@ def package_of(machine, tree):
 
 
 @pytest.fixture(scope="module")
-def old_package(request, tmp_path_factory):
-    version = getattr(request, "param", PREVIOUS_RELEASE)
-    return extract_release(tmp_path_factory.mktemp("released"), version) / "callfs"
+def old_package(tmp_path_factory):
+    return extract_release(tmp_path_factory.mktemp("released")) / "callfs"
 
 
 @pytest.fixture
@@ -84,10 +82,7 @@ def assert_serves(machine, tree, *files):
     assert machine.run("find /var/lib/callfs /opt/callfs -maxdepth 1 -name '*upgrade*'") == ""
 
 
-@pytest.mark.parametrize(
-    ("old_package", "knows_the_copy"), [(PREVIOUS_RELEASE, True), ("0.6.0", False)], indirect=["old_package"]
-)
-def test_a_failed_upgrade_is_undone(released, knows_the_copy):
+def test_a_failed_upgrade_is_undone(released):
     machine = released
     machine.run("touch /run/fail-early; truncate -s +1T /var/lib/callfs/callfs.sqlite3")
     fail(machine, UPGRADE, 1, "to save and migrate the metadata, but only")
@@ -122,23 +117,21 @@ def test_a_failed_upgrade_is_undone(released, knows_the_copy):
         1,
         "was interrupted; run 'callfs setup'",
     )
-    if knows_the_copy:
-        fail(machine, "runuser -u callfs -- callfs server", 1, "was interrupted; run 'callfs setup'")
-        fail(machine, "callfs setup --install-only --yes", 1, ROLLED_BACK)
+    fail(machine, "runuser -u callfs -- callfs server", 1, "was interrupted; run 'callfs setup'")
+    fail(machine, "callfs setup --install-only --yes", 1, ROLLED_BACK)
     machine.run("systemctl start callfs; callfs put large /latest")
     fail(machine, UPGRADE, 1, ROLLED_BACK)
     assert_serves(machine, OLD, "later", "latest")
     machine.run("systemctl start callfs-backup")
 
-    # The old program is run by hand while the upgrade waits for its first start.
-    # One that knows the copy would end the upgrade by becoming ready, so that there is nothing to undo.
-    if not knows_the_copy:
-        machine.run(f"systemctl stop callfs; {UPGRADE}; test -e {COPY}/saved")
-        machine.run(f"{AS_SERVICE} /opt/callfs/previous/bin/callfs server > by-hand.log 2>&1 & old=$!")
-        machine.wait_for("curl -fsS --cacert /etc/callfs/self-signed.crt https://files.example.org/health/ready")
-        machine.run("callfs put large /by-hand; kill $old; wait $old")
-        fail(machine, UPGRADE.replace(" --install-only", ""), 1, ROLLED_BACK)
-        assert_serves(machine, OLD, "by-hand")
+    # The old program is run by hand while the upgrade waits for its first start. It discards the copy.
+    machine.run(f"systemctl stop callfs; {UPGRADE}; test -e {COPY}/saved")
+    machine.run(f"{AS_SERVICE} /opt/callfs/previous/bin/callfs server > by-hand.log 2>&1 & old=$!")
+    machine.wait_for("curl -fsS --cacert /etc/callfs/self-signed.crt https://files.example.org/health/ready")
+    machine.run("callfs put large /by-hand; kill $old; wait $old")
+    machine.run(f"test ! -e {COPY}")
+    fail(machine, UPGRADE.replace(" --install-only", ""), 1, ROLLED_BACK)
+    assert_serves(machine, OLD, "by-hand")
 
     # The start fails, but systemd's next attempt succeeds and accepts a file just before the setup stops it.
     retry = "rm /run/fail-early; systemctl start callfs; callfs put large /raced"
@@ -147,7 +140,7 @@ def test_a_failed_upgrade_is_undone(released, knows_the_copy):
     assert_serves(machine, NEW, "later", "latest", "raced")
 
 
-def test_later_writes_survive_a_failure_and_a_downgrade(released):
+def test_later_writes_survive_a_failure(released):
     machine = released
     machine.run(f"systemctl stop callfs; {UPGRADE}; test -e {COPY}/saved")
     assert "The service is stopped" in machine.output
@@ -159,19 +152,3 @@ def test_later_writes_survive_a_failure_and_a_downgrade(released):
     assert "Finish the upgrade" in machine.run(UPGRADE)
     assert machine.read("/run/callfs.pid") == pid
     assert_serves(machine, NEW, "later")
-
-    # As the recipe of 0.5.0 orders
-    machine.run("chown callfs /etc/callfs; callfs setup --yes --recovery-file /srv/recovery")
-    machine.run("systemctl start callfs-backup")
-    versions = machine.run("callfs versions /later")
-    machine.run(block("upgrade", "mkdir", section="Downgrade"))
-    machine.run(block("install", "rm -r"))
-    machine.run(
-        f"mkdir /opt/callfs; mv /opt/{OLD} /opt/callfs; /opt/callfs/{OLD}/bin/callfs setup --install-only -y"
-    )
-    machine.run(block("upgrade", "metadata import"))
-    machine.run(block("upgrade", "callfs-backup.timer"))
-    assert_serves(machine, OLD, "later")
-    assert machine.run("callfs versions /later") == versions
-    machine.run("callfs backup --verify /srv/backups; callfs policy show /homes; callfs put large /homes/file")
-    assert "UnitFileState=enabled" in machine.run("systemctl show --property=UnitFileState callfs-backup.timer")

@@ -9,6 +9,7 @@ too. For all other fields, see ``schemas.py``.
 import dataclasses
 import json
 import lzma
+import os
 import re
 import sqlite3
 import tempfile
@@ -39,6 +40,7 @@ from callfs.metadata.raft.execute import METADATA
 from callfs.metadata.records import RecordKind
 from callfs.metadata.single_record import SingleRecord
 from callfs.metadata.sqlite import queries
+from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.metadata.system_attributes import DECLARATIONS
 from callfs.offline import generation
 from callfs.offline.lineage import Lineage
@@ -48,14 +50,10 @@ from tests.support.archives import unpack
 ABSENT = {
     "These need a node, a store or a backup of an earlier release.": [
         "attribute renamed-from",
-        "command activate",
         "command consume_link",
-        "command postpone_replication",
-        "command queue_repair",
         "command record_link_privacy",
         "field Seen.at",
         "record replacing/*",
-        "row replication",
     ],
     "These have no content that a later process reads.": [
         "file root/adopt",
@@ -77,7 +75,6 @@ _RECORD_NAMES = {
     "jobs.lifecycle._STATES": ["lifecycle"],
     "jobs.maintenance.fsck_hold._HOLDS": ["hold"],
     "metadata.accounts.REVISIONS": ["accounts"],
-    "metadata.server_store._REACHED": ["level"],
     "offline.lineage._LINEAGES": ["lineage"],
 }
 """The names of the records whose prefix has values of several types."""
@@ -170,7 +167,9 @@ _BACKUP_TYPES = (generation.About, Lineage)
 
 _COMMANDS = (*COMMAND_TYPES, *typing.get_args(LockCommand))
 _SOURCE = Path(callfs.__file__).parent
-_ROW = re.compile(r"callfs_records VALUES \('((?:[^']|'')*)', '\\x([0-9a-f]*)'\);")
+_DROPPED_RECORDS = {"job/level"}
+"""The keys of the records that the upgrade of a store deletes."""
+_ROW = re.compile(r"callfs_(?:fs_)?records VALUES \('((?:[^']|'')*)', '\\x([0-9a-f]*)'\);")
 
 
 def _named(name):
@@ -282,6 +281,7 @@ def _in_records(records):
 
 def _in_database(path):
     records = []
+    DatabaseFile(path, read_only=False, busy_seconds=1.0).prepare(os.urandom)
     with closing(sqlite3.connect(path, isolation_level=None)) as database:
         queries.export(database, records.extend)
         records += [TableRecord(key=key, value=value) for key, value in database.execute("SELECT * FROM records")]
@@ -350,7 +350,8 @@ def _found_in(sample):
             kinds.update(_in_directory(Path(directory)))
     for dump in sample.rglob("postgres.sql.xz"):
         for key, value in _ROW.findall(lzma.decompress(dump.read_bytes()).decode()):
-            kinds.update(_in_row(key.replace("''", "'"), bytes.fromhex(value)))
+            if key not in _DROPPED_RECORDS:
+                kinds.update(_in_row(key.replace("''", "'"), bytes.fromhex(value)))
     return kinds
 
 

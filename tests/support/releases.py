@@ -13,9 +13,6 @@ _LINES = (_REPOSITORY / "etc/dev/releases.txt").read_text().splitlines()
 REVISIONS = dict(line.split() for line in _LINES if line and not line.startswith("#"))
 PREVIOUS_RELEASE = list(REVISIONS)[-1]
 
-_WITHOUT_LAZY_IMPORTS = "import sys; sys.set_lazy_imports_filter(lambda *_: False)\n"
-"""Releases before 0.7.0 do not support Python 3.15, whose lazy imports fail in their thumbnail decoder."""
-
 
 def extract_release(directory, version=PREVIOUS_RELEASE):
     """Extract the package of a release into a new subdirectory, and return that for use as ``PYTHONPATH``."""
@@ -34,9 +31,6 @@ def _compiled(version):
             shutil.rmtree(unfinished := code.with_suffix(".new"), ignore_errors=True)
             unfinished.mkdir()
             subprocess.run(["tar", "-x", "-C", unfinished], input=_archive(version), check=True)
-            if tuple(map(int, version.split("."))) < (0, 7):
-                with open(unfinished / "callfs/__init__.py", "a") as package:
-                    package.write(_WITHOUT_LAZY_IMPORTS)
             compileall.compile_dir(unfinished, quiet=1)  # otherwise all nodes of a cluster would do so at once
             unfinished.rename(code)
     return code

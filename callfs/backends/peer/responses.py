@@ -18,6 +18,7 @@ class ErrorBody(msgspec.Struct, frozen=True):
     code: str = ""
     message: str = ""
     history_protected: bool = False
+    busy: bool = False
 
     @property
     def text(self) -> str:

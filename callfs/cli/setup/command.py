@@ -174,7 +174,8 @@ def setup(**given: Any) -> None:
     Run it again to change an answer. Keys, data and other settings are kept, and encryption is never disabled. If
     the service does not start or the CA refuses, the previous configuration is restored.
 
-    On a cluster's node, it sets up only the backups, which then cover the whole cluster.
+    On a cluster's node, it sets up only the backups, which then cover the whole cluster. If the upgraded node
+    waits for the upgrade of other nodes, the command names them, configures nothing, and succeeds.
 
     The recovery file never needs an update, because its key opens the current settings in each backup. Those stay
     encrypted even if you disable encryption.
@@ -233,7 +234,14 @@ def _set_up(options: Options) -> None:
     service = ServicePlan(options)
     if service.steps or options.install_only:
         _install(service, options)
-    if options.install_only or (service.steps and options.dry_run):
+    if service.steps and options.dry_run:
+        return
+    if (waiting := systemd.read_unit(systemd.SERVICE).upgrade_wait) is not None:
+        TERMINAL.say(f"The node is waiting: {waiting}. It then serves without another step here.")
+        if options.answers:
+            raise CommandFailed(f"a waiting node cannot be configured; repeat {', '.join(options.answers)} later")
+        return
+    if options.install_only:
         return
     try:
         _configure(options)

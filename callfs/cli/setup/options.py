@@ -90,10 +90,14 @@ class Options:
         for name in _FOR_RESTORE:
             if self._is_given(name) and self.restore is None:
                 raise UsageFailure(f"--{name} requires --restore")
-        refused = self._given_except("install_only", "allow_older_build", "yes", "dry_run")
-        if self.install_only and refused:
+        if self.install_only and (refused := self.answers):
             raise UsageFailure(f"--install-only configures nothing; omit it, or omit {', '.join(refused)}")
         self.implied_certificate()
+
+    @property
+    def answers(self) -> list[str]:
+        """The given options that concern more than the installation of the program."""
+        return self._given_except("install_only", "allow_older_build", "yes", "dry_run")
 
     def check_for_cluster(self) -> None:
         """Raise :class:`CommandFailed` for an option that does not concern the backups."""

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from callfs.config.files import SYSTEM_FILE
+from callfs.errors import UpgradeWaiting
 from callfs.offline.reporting import CommandFailed
 
 SERVICE, BACKUP, TIMER = "callfs.service", "callfs-backup.service", "callfs-backup.timer"
@@ -24,7 +25,8 @@ REPLACE_UNITS = "delete the hand-made units of CallFS in /etc/systemd/system, an
 
 _TIMEOUT_SECONDS = 120.0
 _PROPERTIES = (
-    "LoadState,ActiveState,UnitFileState,MainPID,User,WorkingDirectory,ExecStart,Environment,EnvironmentFiles"
+    "LoadState,ActiveState,UnitFileState,MainPID,User,WorkingDirectory,ExecStart,Environment,EnvironmentFiles,"
+    "StatusText"
 )
 _WORD = re.compile(r'"((?:\\.|[^"\\])*)"|(\S+)')
 _NO_SYSTEMD = (
@@ -45,6 +47,7 @@ class Unit:
     :param is_running: whether it is active or trying to start.
     :param pid: its main process, or 0.
     :param config_file: the configuration that its command line names.
+    :param status: the text that its process last reported.
     """
 
     is_running: bool
@@ -55,6 +58,14 @@ class Unit:
     directory: Path
     config_file: Path
     environment: dict[str, str]
+    status: str = ""
+
+    @property
+    def upgrade_wait(self) -> str | None:
+        """The node's message, if it is running and waits for the upgrade of other nodes."""
+        if self.is_running and self.status.startswith(UpgradeWaiting.STATUS_PREFIX):
+            return self.status.removeprefix(UpgradeWaiting.STATUS_PREFIX)
+        return None
 
 
 def read_unit(name: str) -> Unit:
@@ -69,7 +80,7 @@ def read_unit(name: str) -> Unit:
         advice = REPLACE_UNITS if state == "not-found" else f"see 'systemctl status {name}'"
         raise CommandFailed(f"systemd cannot load {name} ({state}); {advice}")
     words = [bare or _unescape(quoted) for quoted, bare in _WORD.findall(found.get("Environment", ""))]
-    if "[unprintable]" in found.get("Environment", "").split():  # older versions show this for a value with spaces
+    if "[unprintable]" in found.get("Environment", "").split():  # systemd may show this for a value with spaces
         words = _environment_from_bus(name)
     environment = {key: value for key, _, value in (word.partition("=") for word in words)}
     for key, value in lines:
@@ -85,6 +96,7 @@ def read_unit(name: str) -> Unit:
         directory=Path(found.get("WorkingDirectory", "").lstrip("!") or "/"),
         config_file=Path(option[1]) if option else SYSTEM_FILE,
         environment=environment,
+        status=found.get("StatusText", ""),
     )
 
 

@@ -13,6 +13,7 @@ from twisted.logger import Logger
 from twisted.python.threadpool import ThreadPool
 
 from callfs.auth.rate_limit import client_key
+from callfs.errors import UpgradeWaiting
 from callfs.ids import TokenBytes
 from callfs.runtime.transfer_memory import TransferMemory
 from callfs.telemetry.metrics import Metrics
@@ -183,6 +184,16 @@ class CallFSSite(Factory):
             listener.context.ready = ready
         if ready:
             self._context.starting.fire()
+
+    @property
+    def upgrade_wait(self) -> UpgradeWaiting | None:
+        """The nodes for whose upgrade the startup waits. Requests then receive 503 with their names, at once."""
+        return self._context.upgrade_wait
+
+    @upgrade_wait.setter
+    def upgrade_wait(self, waiting: UpgradeWaiting | None) -> None:
+        for listener in self._listeners:
+            listener.context.upgrade_wait = waiting
 
     @property
     def connection_count(self) -> int:

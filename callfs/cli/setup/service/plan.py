@@ -27,9 +27,6 @@ from callfs.config.files import SYSTEM_FILE
 from callfs.offline.reporting import CommandFailed
 from callfs.runtime.file_status import exists, matching
 
-_PURGE_SCRIPT = Path("/var/lib/dpkg/info/callfs.postrm")
-"""It remains after the package is removed. Up to 0.5.0, it deletes the configuration of any installation."""
-
 
 class ServicePlan:
     """
@@ -69,7 +66,7 @@ class ServicePlan:
         if installed is not None and program.is_older(self._program.name, installed):
             raise CommandFailed(
                 f"this is CallFS {self._program.name}, but the newer {installed} is installed; run {COMMAND} "
-                "instead. For a downgrade, first remove the installation as the manual describes"
+                "instead. To go back, remove the installation and restore a backup, as the manual describes"
             )
         if installed is not None and not program.is_older(installed, self._program.name):
             self._compare_builds(options.allow_older_build)
@@ -86,7 +83,7 @@ class ServicePlan:
                 switch.append(Step("Enable the service" if self._is_new else "Reload the units", self._load))
         elif was_upgrading:
             switch.append(Step("Finish the upgrade", self._load))
-        self.steps = [*self._takeover_steps(), *system_files.steps(), *switch, *sudo_path.steps()]
+        self.steps = [*system_files.steps(), *switch, *sudo_path.steps()]
         self._doubts += sudo_path.warnings()
         if switch:
             self.steps += self._cleanup_steps()
@@ -96,12 +93,11 @@ class ServicePlan:
         yield from self._doubts
         if self._upgrade is None and self._replaces_program:
             yield (
-                "the setup cannot save the metadata of this installation, and an older version may not open it "
-                "afterward. To be able to return, first make a backup, and save the metadata with 'callfs "
-                "metadata export FILE'"
+                "the setup cannot save the metadata of this installation, and the previous version may not open it "
+                "afterward. To be able to return, first make a backup with that version"
             )
         elif self._upgrade is not None and self._replaced_tree is not None:
-            yield "once the node is ready, an older version may not open the store; make a backup first"
+            yield "once the node is ready, the previous version may not open the store; make a backup first"
         if self._upgrade is not None and not self._upgrade.starts:
             yield "the service stays stopped; if its start fails, 'callfs setup' returns to the previous version"
 
@@ -191,12 +187,6 @@ class ServicePlan:
                 raise CommandFailed(f"{COMMAND} is in the way of the link to this program; move it elsewhere")
             yield Step(f"Link {COMMAND} to {command}", partial(self._journal.replace, COMMAND, link))
 
-    def _takeover_steps(self) -> Iterator[Step]:
-        script = journal.read(_PURGE_SCRIPT).content
-        if script is not None and b"Installed by 'callfs setup'" not in script:
-            text = f"Delete {_PURGE_SCRIPT}, so that a purge of the removed package keeps the configuration"
-            yield Step(text, _PURGE_SCRIPT.unlink)
-
     def _cleanup_steps(self) -> Iterator[Step]:
         if self._program.tree is not None:
             kept = {self._program.tree, self._replaced_tree or PREVIOUS.resolve()}
@@ -256,7 +246,9 @@ class ServicePlan:
             systemctl("restart", SERVICE)
         except (CommandFailed, OSError) as error:
             failure.add_note(rollback_failure(error))
-            failure.add_note("If the previous version refuses the metadata, see the manual on downgrades.")
+            failure.add_note(
+                "If the previous version refuses the metadata, restore the backup from before the upgrade."
+            )
             raise failure from None
         self._journal.finish()
         raise RolledBack.after(failure) from None

@@ -208,8 +208,8 @@ class Upgrade:
         if can_return:
             raise RolledBack.after(failure) from None
         failure.add_note(
-            "This version stays installed, because the node has been ready and may have accepted changes. For a "
-            "downgrade, see the manual."
+            "This version stays installed, because the node has been ready and may have accepted changes. To go "
+            "back, restore the backup from before the upgrade."
         )
         raise failure from None
 

@@ -8,7 +8,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.threadpool import ThreadPool
 
-from callfs.errors import ServiceUnavailable
+from callfs.errors import ServiceUnavailable, UpgradeWaiting
 from callfs.ids import TokenBytes
 from callfs.runtime.deferreds import Signal, with_timeout
 from callfs.runtime.transfer_memory import TransferMemory
@@ -67,6 +67,7 @@ class Context:
     :param short_path: ``None`` if every read has to wait for the metadata store.
     :param ready: whether startup is complete. Until then, requests wait and receive 503 if the wait times out,
         except those that their front end exempts.
+    :param upgrade_wait: set while the startup waits for the upgrade of other nodes.
     :param starting: fired when ``ready`` becomes true or the site stops.
     :param closing: whether the site is stopping. If so, a connection accepts no request after its current one.
     :param window_growth_bytes: the total growth of all HTTP/2 receive windows; see
@@ -86,6 +87,7 @@ class Context:
     memory: TransferMemory
     short_path: ShortPath | None = None
     ready: bool = False
+    upgrade_wait: UpgradeWaiting | None = None
     starting: Signal = field(default_factory=Signal)
     closing: bool = False
     window_growth_bytes: int = 0
@@ -108,6 +110,8 @@ class Context:
 
         :raises callfs.errors.ServiceUnavailable: the wait timed out, or the site stopped first.
         """
+        if (waiting := self.upgrade_wait) is not None:
+            raise ServiceUnavailable(waiting.message, waiting_for=list(waiting.nodes))
         error = ServiceUnavailable("the server is starting; try again soon")
         if not self.closing:
             await with_timeout(self.starting.wait(), self.settings.startup_wait_seconds, self.clock, lambda: error)

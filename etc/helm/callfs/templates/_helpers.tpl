@@ -38,6 +38,23 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
 {{- end -}}
 
+{{/*
+Not empty if the chart or the image's tag has another minor version than the installed Deployment.
+The argument is a list of the context and that Deployment.
+*/}}
+{{- define "callfs.changesMinorVersion" -}}
+{{- $context := first . -}}
+{{- with last . -}}
+{{- $minor := "[0-9]+\\.[0-9]+" -}}
+{{- $chart := dig "metadata" "labels" "app.kubernetes.io/version" "" . | regexFind $minor -}}
+{{- $tag := regexReplaceAll "^[^@]*:" (first .spec.template.spec.containers).image "" | regexFind $minor -}}
+{{- $newTag := $context.Values.image.tag | default $context.Chart.AppVersion | toString | regexFind $minor -}}
+{{- if or (ne $chart (regexFind $minor $context.Chart.AppVersion)) (ne $tag $newTag) -}}
+true
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
 {{- define "callfs.scheme" -}}
 {{ if .Values.tls.existingSecret }}https{{ else }}http{{ end }}
 {{- end -}}

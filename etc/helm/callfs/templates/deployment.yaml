@@ -1,5 +1,6 @@
 {{- $isStateless := eq .Values.mode "stateless" -}}
 {{- $scheme := include "callfs.scheme" . -}}
+{{- $installed := lookup "apps/v1" "Deployment" .Release.Namespace (include "callfs.name" .) -}}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -13,7 +14,6 @@ spec:
   {{- else if hasKey .Values "replicas" }}
   replicas: {{ int .Values.replicas }}
   {{- else if $isStateless }}
-  {{- $installed := lookup "apps/v1" "Deployment" .Release.Namespace (include "callfs.name" .) }}
   replicas: {{ dig "spec" "replicas" 0 $installed | default 3 }}
   {{- else }}
   replicas: 1
@@ -23,7 +23,12 @@ spec:
     type: RollingUpdate
     rollingUpdate:
       maxSurge: 1
+      {{- if include "callfs.changesMinorVersion" (list . $installed) }}
+      # Nodes of different minor versions never serve together, so the new pods wait for all others to stop.
+      maxUnavailable: 100%
+      {{- else }}
       maxUnavailable: 0
+      {{- end }}
     {{- else }}
     # A node locks its data directory, so the old pod must stop first.
     type: Recreate
@@ -94,7 +99,7 @@ spec:
             {{- if .Values.serviceMonitor.enabled }}
             - {name: metrics, containerPort: 9090}
             {{- end }}
-          # /health does not depend on the stores, so neither an outage nor a long migration causes a restart.
+          # /health does not depend on the stores, so no outage, migration or wait for other nodes causes a restart.
           startupProbe:
             httpGet:
               path: /health
