@@ -123,7 +123,6 @@ class Shard(msgspec.Struct, frozen=True):
     placement: BlobPlacement
 
 
-# Older nodes do not support shards, so omit_defaults keeps the field out of commands unless there are shards.
 def encrypted_size(size: int) -> int:
     """Return the size of encrypted content, with its header and a tag for each full chunk and the final one."""
     return 56 + size + 16 * (size // 16384 + 1)
@@ -289,8 +288,7 @@ class Principal(msgspec.Struct, frozen=True, omit_defaults=True):
     """
     The authenticated user on whose behalf a request runs, with the limits of their key.
 
-    The fields after ``is_admin`` come from stored accounts, which exist only in format 3. A node that would ignore
-    them therefore never sees them.
+    The fields after ``is_admin`` come from stored accounts.
 
     :param is_admin: whether all operations are allowed. It is false for an administrator's limited key.
     :param is_limited_admin: whether an administrator uses a limited key, which reaches all entries in its limits.
@@ -298,8 +296,7 @@ class Principal(msgspec.Struct, frozen=True, omit_defaults=True):
     :param key_id: the stored key or session that was used, or ``None`` for a key in the configuration.
     :param level: the highest level that the key allows.
     :param scope: the path to which the key is limited.
-    :param token: the further limits of a token that the key has signed. Decisions read only its ``sub``, and no
-        key can sign before format 6.
+    :param token: the further limits of a token that the key has signed. Decisions read only its ``sub``.
     :param via: set if a link's visitor or the server acts with the user's permissions. Only the history uses it.
     :param is_undoing: whether a limited rollback acts. A later one looks through its changes.
     """
@@ -434,9 +431,9 @@ class LinkTerms(msgspec.Struct, frozen=True, omit_defaults=True):
     :param issued_for: the inode ID in the token's signature, if the link has since passed to another file.
     :param key_id: the stored key that created the link. The link has the key's limits, and ends with it.
     :param closed: the target and its ancestors that were private when an administrator created the link. It is
-        ``None`` for other creators, and for an older link until a background job has recorded it.
-    :param salt: the value from which the secret derives the token. Links from before format 4 have none.
-    :param omits_private: whether a directory link also omits its creator's private entries. It needs format 5.
+        ``None`` for other creators, and while a background job has yet to record it.
+    :param salt: the value from which the secret derives the token, if that can be derived.
+    :param omits_private: whether a directory link also omits its creator's private entries.
     """
 
     kind: LinkKind = LinkKind.FILE
@@ -456,7 +453,7 @@ class LinkTerms(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def is_plain(self) -> bool:
-        """Whether older versions, which predate link terms, also support this link."""
+        """Whether this is a single download of a file without a password. The token's signature depends on it."""
         return self.kind is LinkKind.FILE and self.max_uses == 1 and self.password is None
 
 

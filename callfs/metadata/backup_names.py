@@ -1,5 +1,5 @@
 """
-The released guesses that recognize an editor's files by name. They are frozen: never extend them.
+The guesses that recognize an editor's files by name. They are frozen: never extend them.
 
 Emacs keeps its backup, so only the name distinguishes its save from log rotation. All other saves are recognized by
 :mod:`callfs.metadata.vacancies`.

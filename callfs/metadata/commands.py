@@ -598,7 +598,7 @@ class RevokeLink(Command[None], frozen=True, kw_only=True, tag="revoke_link"):
 
 
 class RecordLinkPrivacy(Command[None], frozen=True, kw_only=True, tag="record_link_privacy"):
-    """Set ``closed`` in the terms of a link from before format 4. A missing or recorded link is left unchanged."""
+    """Set ``closed`` in the terms of a link that lacks it. A missing or recorded link is left unchanged."""
 
     token_hash: bytes
     closed: Closed

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from callfs.metadata.interfaces import StoreUnusable
 
 GO_TABLES = ("inodes", "single_use_links", "erasure_profiles")
-"""Older schemas of this program also have ``inodes``, but never the other two."""
+"""A store that needs an upgrade may also have ``inodes``, but never the other two."""
 
 
 class GoServerDatabase(StoreUnusable):

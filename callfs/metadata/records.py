@@ -27,7 +27,6 @@ Key                              Exported  Value
 ``recovery/hold``                yes       The hold on the blobs that predate a restore or a salvage
 ``recovery/lineage``             yes       The ID of a restored installation, and those of its ancestors
 ``recovery/position``            yes       The epochs from before the last import, and the last rewind
-``replacing/<user>``             yes       What nodes before format 5 have in place of ``resume/``
 ``resume/<hash>/<hash>``         yes       The mark of an SFTP upload that has not finished
 ``session/<ID>``                 no        A session
 ``shared/<subject>``             rebuilt   The index of grants

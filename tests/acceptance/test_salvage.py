@@ -24,6 +24,7 @@ from callfs.metadata.history.places import locate
 from callfs.metadata.history.policy import own_history
 from callfs.metadata.raft.state_files import current_state
 from callfs.metadata.sqlite import queries
+from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.model import Level, Principal
 from callfs.offline.blob_tree import BlobTree
 from callfs.offline.catalog import File
@@ -37,10 +38,12 @@ from callfs.offline.salvage.survey import locked_disk
 from callfs.permissions import Access
 from tests.acceptance.s3_api.test_public_reads import document, statement
 from tests.acceptance.test_backup import Place, command
+from tests.support.archives import unpack
 from tests.support.daemon import Daemon, callfs_begun
 from tests.support.disk_calls import DiskCalls
 from tests.support.forking import run
 from tests.support.s3_api import s3_client, s3_settings
+from tests.support.stored import FILES, FORMAT_2
 from tests.support.waiting import eventually
 
 PAGE = 4096
@@ -221,6 +224,38 @@ def test_nothing_is_lost(team, damaged, name, kind):
     done, after = salvage(team, node, has_backup=False)
     assert (done.returncode, after.inodes) == (0, team.before.inodes), done.stderr
     assert "is intact" in node.fsck("--salvage").stdout
+
+
+@pytest.mark.parametrize("is_upgraded", [False, True])
+def test_the_tables_of_an_older_database_are_found_without_its_header(tmp_path, is_upgraded):
+    """They are on other pages than in a new database."""
+    unpack(FORMAT_2.with_name("format-7") / "plain/sqlite.tar.xz", tmp_path)
+    database, intact, damaged = tmp_path / "node-1/callfs.sqlite3", Remains(), Remains()
+    if is_upgraded:
+        DatabaseFile(database, read_only=False, busy_seconds=1.0).prepare(os.urandom)
+    with closing(sqlite3.connect(database)) as connection:
+        connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+    intact.read_database(database)
+    overwrite(database, [1])
+    damaged.read_database(database)
+    assert damaged.incomplete <= {"raft_state"}
+    assert list(damaged.rows("records")) == list(intact.rows("records")) != []
+
+
+def test_the_locks_of_format_2_are_converted(start_daemon):
+    node = start_daemon(start=False)
+    for name in ("sqlite.tar.xz", "root.tar.xz"):
+        unpack(FORMAT_2 / name, node.folder)
+    with closing(sqlite3.connect(node.database)) as connection:
+        connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+        (page,) = connection.execute("SELECT rootpage FROM sqlite_schema WHERE name = 'blobs_by_place'").fetchone()
+    overwrite(node.database, [page])
+    assert "Salvaged" in (done := node.fsck("--salvage")).stdout, done.stderr
+    with closing(sqlite3.connect(node.database)) as connection:
+        assert "locks" not in queries.get(connection, "/").headers
+    client = node.start().client()
+    assert client.content("/docs/blob.bin") == FILES[FORMAT_2]["/docs/blob.bin"][1]
+    assert client.put("/locked/file.txt", b"x").status == 423
 
 
 @pytest.mark.parametrize("has_backup", [False, True])

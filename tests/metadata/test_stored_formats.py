@@ -26,7 +26,7 @@ from callfs.metadata.decisions.tree.lock_records import LOCKS_BY_PATH
 from callfs.metadata.decisions.tree.unfinished_copies import COPY_LEASES
 from callfs.metadata.export.copy_store import Import
 from callfs.metadata.export.reader import ExportReader
-from callfs.metadata.export_format import InodeRecord, Record, TableRecord, Tally
+from callfs.metadata.export_format import GarbageRecord, InodeRecord, Record, TableRecord, Tally
 from callfs.metadata.feed import CHANGES
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.raft.state_files import read_meta
@@ -71,17 +71,22 @@ def queued_files(source: Path) -> dict[str, dict[str, Any]]:
     return {each["inode_id"]: each["order"]["target"] for each in entries}
 
 
-async def assert_equals_export(store: IMetadataStore, source: Path, converted: Iterable[str] = ()) -> None:
+async def assert_equals_export(
+    store: IMetadataStore, source: Path, converted: Iterable[str] = (), from_log: bool = False
+) -> None:
     """
     Check that a store has the lines of a sample's export, and a goal or a mark for each queued task.
 
     :param converted: the paths of further inodes whose headers and generation have changed.
+    :param from_log: whether the end of an old Raft log was applied under today's rules.
     """
     queued, found = queued_files(source), []
     await store.export(found.extend)
     lines = (source / "export.jsonl").read_bytes().splitlines()[1:-1]
     before = [msgspec.json.decode(line, type=Record) for line in lines if b'"record":"replication"' not in line]
     changed = {*queued, *[(await store.get(path)).id for path in converted]}
+    if from_log:
+        found, before = list(map(under_any_rules, found)), list(map(under_any_rules, before))
     assert comparable(found, changed) == comparable(before, changed)
     for inode_id, target in queued.items():
         file = await store.get_by_id(inode_id)
@@ -90,6 +95,13 @@ async def assert_equals_export(store: IMetadataStore, source: Path, converted: I
             assert damaged_ids(file) == set(target["ids"])
         else:
             assert recorded(file).goal.replica == target["kind"]
+
+
+def under_any_rules(record: Record) -> Record:
+    """Omit what today's rules decide otherwise: they mark implicit directories, and purge removed trees later."""
+    if isinstance(record, InodeRecord) and record.inode.headers == {":implicit": "1"}:
+        return InodeRecord(inode=msgspec.structs.replace(record.inode, headers=None))
+    return msgspec.structs.replace(record, not_before_at=0) if isinstance(record, GarbageRecord) else record
 
 
 def comparable(records: Iterable[Record], changed: set[str]) -> list[bytes]:
@@ -138,9 +150,9 @@ class StoredMetadataTests(SqliteBinding, ImportedSamples, TestCase):
 
     base_folder = TMPFS
 
-    async def assert_whole(self, store: IMetadataStore) -> None:
+    async def assert_whole(self, store: IMetadataStore, from_log: bool = False) -> None:
         """It has what the export has, holds together, and takes changes."""
-        await assert_equals_export(store, FORMAT_1)
+        await assert_equals_export(store, FORMAT_1, from_log=from_log)
         assert await store.verify() == []
         now = 1_800_000_000_000_000
         removal = Remove(at=now, principal=Principal("alice"), path="/empty", garbage_not_before_at=now)
@@ -163,13 +175,12 @@ class StoredMetadataTests(SqliteBinding, ImportedSamples, TestCase):
             await place.start()
         await cluster.known_to_all()
         stores = [await place.store() for place in cluster.places.values()]
-        for store in stores:
-            await assert_equals_export(store, FORMAT_1)
+        assert [await held(store) for store in stores[1:]] == [await held(stores[0])] * 2
         # Garbage is dropped by the numbers of its rows.
         first, *others = [await store.garbage(2**62, "localfs", "node-1") for store in stores]
         assert others == [first] * 2
         assert first
-        await self.assert_whole(await (await cluster.leader()).store())
+        await self.assert_whole(await (await cluster.leader()).store(), from_log=True)
 
     def test_export(self) -> None:
         """Every line of an exported file is read."""
@@ -177,10 +188,10 @@ class StoredMetadataTests(SqliteBinding, ImportedSamples, TestCase):
         assert reader.counts.inodes == len(FILES[FORMAT_1]) + DIRECTORIES
 
 
-async def assert_format_2_is_whole(store: IMetadataStore, removed_inodes: int = 5) -> None:
+async def assert_format_2_is_whole(store: IMetadataStore, removed_inodes: int = 5, from_log: bool = False) -> None:
     """Check that a store differs from the export only by the conversion of its locks, copy markers and queue."""
     assert queued_files(FORMAT_2)
-    await assert_equals_export(store, FORMAT_2, ("/", *LOCK_TOKENS))
+    await assert_equals_export(store, FORMAT_2, ("/", *LOCK_TOKENS), from_log)
     assert (await store.get("/")).headers.keys() == {"draining"}
     assert {each.value.path: each.value.token for each in await LOCKS_BY_PATH.read_page(store)} == LOCK_TOKENS
     assert [each.name for each in await COPY_LEASES.read_page(store)] == [(await store.get("/.unfinished-copy")).id]
@@ -272,7 +283,7 @@ class StoredFormat2Tests(SqliteBinding, TestCase):
             assert "replications" not in "".join(dumps[0])
 
     async def test_raft(self) -> None:
-        """Each node replays the old lock commands that it had not applied, and then they all convert the same."""
+        """The nodes had applied different parts of the old lock commands, and come to the same."""
         folder = self.folder()
         unpack(FORMAT_2 / "raft.tar.xz", folder)
         cluster = MetadataCluster(folder, 3, Network(reactor))
@@ -281,7 +292,7 @@ class StoredFormat2Tests(SqliteBinding, TestCase):
             await place.start()
         first, *others = [await place.store() for place in cluster.places.values()]
         assert [await held(store) for store in others] == [await held(first)] * 2
-        await assert_format_2_is_whole(first)
+        await assert_format_2_is_whole(first, from_log=True)
 
 
 class StoredPostgresTests(PostgresBinding, ImportedSamples, TestCase):

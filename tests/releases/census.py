@@ -53,7 +53,6 @@ ABSENT = {
         "command consume_link",
         "command record_link_privacy",
         "field Seen.at",
-        "record replacing/*",
     ],
     "These have no content that a later process reads.": [
         "file root/adopt",

@@ -54,7 +54,7 @@ _decode = lru_cache(maxsize=16)(msgspec.json.Decoder(Topology).decode)
 
 
 def topology_of(root: Inode) -> Topology:
-    """Return the topology, which is :data:`NO_TOPOLOGY` until a node has registered under format 3."""
+    """Return the topology, which is :data:`NO_TOPOLOGY` until a node has registered with its zone."""
     text = root.headers.get(TOPOLOGY) if root.headers else None
     return NO_TOPOLOGY if text is None else _decode(text)
 

@@ -5,8 +5,8 @@ from collections.abc import Callable, Mapping
 
 from callfs.migrations.sqlite.upgrade import USER_VERSION, format_of
 
-_QUEUE_PAGES = 3
-"""The root pages of the replication queue and its indexes, which preceded the record table until format 8."""
+_OLD_ROOTS = {"records": 28, "raft_state": 29}
+"""The root pages that differ in a database from formats 3 to 7, where the replication queue preceded them."""
 
 
 def refusal(user_version: int | None) -> str | None:
@@ -33,6 +33,4 @@ def likely_roots(current: Mapping[str, int], may_hold_records: Callable[[int], b
     :param current: the root pages in a new database.
     :param may_hold_records: returns whether a page is damaged, or leads to rows of the record table.
     """
-    first = current["records"]
-    shift = _QUEUE_PAGES if may_hold_records(first + _QUEUE_PAGES) else 0
-    return {name: page + shift if page >= first else page for name, page in current.items()}
+    return {**current, **_OLD_ROOTS} if may_hold_records(_OLD_ROOTS["records"]) else dict(current)
