@@ -75,10 +75,6 @@ class Session(msgspec.Struct, frozen=True):
         """Return the principal's access to the deepest inode of a path that they can see."""
         return access.access_to(self._context.metadata, self.principal, path)
 
-    def check_may_change_new(self, path: str) -> Operation[None]:
-        """See :func:`callfs.fs.access.check_may_change_new`."""
-        return access.check_may_change_new(self._context, self.principal, path)
-
     def confine(self, path: str, directory: str, preconditions: Preconditions) -> Operation[Preconditions]:
         """See :func:`callfs.fs.access.confine`."""
         return access.confine(self._context.metadata, self.principal, path, directory, preconditions)

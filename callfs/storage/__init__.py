@@ -19,5 +19,4 @@ This package works on blobs and inodes that its caller has already looked up, an
 - ``display``: the paths by which messages name retained files
 - ``findings``, ``alarms``: the results of health checks, and the problems that jobs report
 - ``finding_codes``: the identity of those results
-- ``finding_identity``: identifies the results of other releases
 """

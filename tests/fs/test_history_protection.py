@@ -15,7 +15,7 @@ from callfs.jobs.purge import candidates, trace_purge
 from callfs.jobs.purge.space_requests import Resource, SpaceRequests
 from callfs.jobs.purge.store_purge import StoreSpace
 from callfs.metadata.commands import WriteRecords
-from callfs.metadata.decisions.tree.write_locks import check_limits
+from callfs.metadata.decisions.tree.write_locks import MAX_LOCK_CHARACTERS_PER_USER, check_limits
 from callfs.metadata.raft.codec import decode_outcome, encode_error
 from callfs.runtime.recovering import recovering
 from callfs.runtime.unadmitted import AdmissionRequired, Unadmitted
@@ -103,7 +103,7 @@ class TestSpace(PurgeCase):
 
     async def test_too_many_locks_are_no_reason_to_purge(self):
         with pytest.raises(InsufficientStorage) as reworded:
-            check_limits([], is_full=True)
+            check_limits([SimpleNamespace(path="/f", owner="x" * MAX_LOCK_CHARACTERS_PER_USER)])
         reworded.value.message = "other words"
         asked, command = [], SimpleNamespace(needs_space=False, principal=DAVE)
         requests = unguarded.space_requests(lambda data: asked.append(data) or succeed(b"refused"), reactor, 60)

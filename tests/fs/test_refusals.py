@@ -17,6 +17,7 @@ from callfs.errors import (
     QuotaExceeded,
     ResourceLocked,
 )
+from callfs.fs.access import check_may_change_new
 from callfs.fs.uploads import unfinished
 from callfs.fs.uploads.plan import UploadPlan
 from callfs.metadata.decisions.buckets import directories
@@ -66,7 +67,7 @@ class TestPermissions(EngineCase):
     async def test_a_key_learns_nothing_outside_its_path(self):
         key = ALICE.with_key(None, scope="/top/inner")
         await self.refused(PermissionDenied, self.filesystem.buckets.check_missing(key, "/top/new", Level.READ))
-        await self.refused(PermissionDenied, self.filesystem.session(key).check_may_change_new("/top/new"))
+        await self.refused(PermissionDenied, check_may_change_new(self.filesystem.context, key, "/top/new"))
 
     async def test_a_reader_cannot_delete_a_missing_object(self):
         await self.filesystem.grants.set_others_may_create(ALICE, "/top", False)

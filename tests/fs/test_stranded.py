@@ -235,7 +235,7 @@ class TestStrandedFiles(IdentityCase):
         assert await self.stranded() == FILES
 
     async def test_without_a_record_of_the_closing_only_the_owners_own_content_returns(self):
-        with mock.patch.object(rename, "with_reader_periods", lambda rules, old, new, ancestors, at: new):
+        with mock.patch.object(rename, "with_reader_periods", lambda old, new, ancestors, at: new):
             await self.close()
         await self.put("/team/trip/sub/b", b"secret", CARL)
         await self.remove("/team/trip", CARL)

@@ -25,7 +25,7 @@ def reworded(findings):
 
 
 def test_the_published_names():
-    """Add new names to the file. Never change or remove one."""
+    """Add new names to the file. Removing one needs an upgrade step in the changelog."""
     pinned = json.loads((Path(__file__).parents[2] / "data/finding-names.json").read_text())
     assert sorted(Code.__members__.values()) == sorted(pinned["codes"])
     assert {each: each.template for each in Kind} == pinned["kinds"]

@@ -37,7 +37,7 @@ from callfs.permissions import Access
 
 _CHANGED = "it was changed during the rollback; run this again"
 
-_HAS_OLDER_VERSIONS = "a rollback chose its content; for an older version, give a time after its creation"
+_HAS_OLDER_VERSIONS = "a rollback chose its content; for an earlier version, give a time after its creation"
 
 
 @dataclass(frozen=True)

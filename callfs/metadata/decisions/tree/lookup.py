@@ -66,12 +66,6 @@ def resolve_path(facts: Facts, path: str, principal: Principal) -> PathLookup:
     return PathLookup(path, access, None, chain[-1], missing, chain)
 
 
-def existing_inode(facts: Facts, path: str, principal: Principal) -> tuple[Inode, Sequence[Inode]]:
-    """Return the inode at ``path`` and its ancestors, root first. See :func:`existing_entry`."""
-    access = existing_entry(facts, path, principal)
-    return access.inode, access.chain[:-1]
-
-
 def existing_entry(facts: Facts, path: str, principal: Principal, directory_expected: bool = False) -> Access:
     """
     Return the principal's access to the inode at ``path``, which includes the inode and its ancestors.

@@ -67,10 +67,10 @@ def requested_lock(command: LockPath, facts: Facts) -> tuple[WriteLock, Sequence
     return new, access.chain
 
 
-def check_limits(own: Sequence[WriteLock], is_full: bool = False) -> None:
+def check_limits(own: Sequence[WriteLock]) -> None:
     """Reject a new lock if one user's locks, including the new one, exceed the limits."""
     characters = sum(len(lock.path) + len(lock.owner) for lock in own)
-    if is_full or len(own) > MAX_LOCKS_PER_USER or characters > MAX_LOCK_CHARACTERS_PER_USER:
+    if len(own) > MAX_LOCKS_PER_USER or characters > MAX_LOCK_CHARACTERS_PER_USER:
         raise InsufficientStorage(
             "there are too many locks; release some, or wait until they expire", too_many_locks=True
         )
