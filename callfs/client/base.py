@@ -114,8 +114,7 @@ class BaseClient:
                 error.add_note("an attempt got no response, so the request may have taken effect")
             if not request.restarts and request.body.started and is_cut(error):
                 return False
-            can_resend = self._connections.has_responded and (request.body.repeatable or not request.body.started)
-            return can_resend and may_retry(error, idempotent=request.repeatable)
+            return self._connections.has_responded and may_retry(error, idempotent=request.repeatable)
 
         return should_retry
 

@@ -201,7 +201,7 @@ class ConnectionPool:
         :raises ConnectionFailed: no response was received.
         """
         # A body that can be sent only once gets a new connection, because the server may have closed an idle one.
-        connection = (self._take_idle() if request.body.repeatable else None) or self._connect()
+        connection = self._take_idle() or self._connect()
         file = connection.makefile("rb")
         try:
             with _interruptible(connection):
@@ -298,14 +298,13 @@ class ConnectionPool:
         headers, size = {**self._headers, **request.headers}, request.body.size
         if request.is_listing:
             headers["Accept-Encoding"] = "gzip"
-        if size is None:
-            headers["Transfer-Encoding"] = "chunked"
-        elif size or request.method not in ("GET", "HEAD"):
+        assert size is not None, "a stream is sent in parts of known sizes"
+        if size or request.method not in ("GET", "HEAD"):
             headers["Content-Length"] = str(size)
         head = request_head(request.method, self._prefix + request.target, headers)
         chunks = iter(request.body)
-        start = head + _frame(next(chunks, b""), size)
-        if size is not None and len(start) == len(head) + size <= _TLS_RECORD_BYTES:
+        start = head + next(chunks, b"")
+        if len(start) == len(head) + size <= _TLS_RECORD_BYTES:
             try:
                 connection.sendall(start)
             except OSError as error:
@@ -316,10 +315,10 @@ class ConnectionPool:
             if not self._send_chunk(connection, file, start):
                 return False
         for chunk in chunks:
-            if not self._send_chunk(connection, file, _frame(chunk, size)):
+            if not self._send_chunk(connection, file, chunk):
                 return False
             self.moved_seconds = time.monotonic()
-        return size is not None or self._send_chunk(connection, file, b"0\r\n\r\n")
+        return True
 
     def _send_chunk(self, connection: socket.socket, file: BufferedReader, chunk: bytes) -> bool:
         """Send one chunk. Return false if the server has rejected the request before the chunk's end."""
@@ -426,13 +425,6 @@ def _corked(sock: socket.socket) -> Iterator[None]:
     set_cork(True)
     yield
     set_cork(False)
-
-
-def _frame(chunk: bytes, size: int | None) -> bytes:
-    """Apply chunked transfer encoding to a chunk if the size of the body is unknown."""
-    if size is not None or not chunk:
-        return chunk
-    return b"%x\r\n%b\r\n" % (len(chunk), chunk)
 
 
 def _readable(sock: socket.socket) -> bool:

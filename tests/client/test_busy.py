@@ -145,16 +145,6 @@ def test_refused_parts(connect, proxy, files, home, monkeypatch, action, is_pipe
 
 
 @plain_only
-def test_a_consumed_stream_is_not_repeated(connect, proxy, files, home, monkeypatch):
-    monkeypatch.setattr(piped_uploads, "PART_BYTES", 1024)
-    proxy.on("POST", "/v1/uploads", refuse(404, b'{"code": "NOT_FOUND", "message": ""}', None))
-    refused = proxy.on("PUT", "/f", refuse())
-    with pytest.raises(ServiceUnavailable, match="busy"):
-        connect().write(f"{home}/f", iter([LARGE]))
-    assert (len(refused), files.exists(f"{home}/f")) == (1, False)
-
-
-@plain_only
 def test_the_final_error(connect, proxy, home):
     """Even a HEAD request, whose response has no body, reports the reason."""
     proxy.on("", "", refuse())

@@ -39,6 +39,8 @@ def test_no_server_is_imported() -> None:
     ran = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, timeout=60)
     assert ran.stdout.split() == [
         "callfs",
+        "callfs.migrations",
+        "callfs.migrations.logins",
         "callfs.runtime",
         "callfs.runtime.file_status",
         "callfs.runtime.portable",
