@@ -55,11 +55,16 @@ def test_a_receipt_of_0_5_0_repeats_a_problem_once(cases):
         assert stay_silent(planned.receipt, new).problems == receipt_after(new).problems
 
 
-def test_the_same_changes_are_news_as_before(cases):
+def test_every_change_that_was_news_still_is(cases):
     for first, _, old_receipt in cases:
         new_receipt = receipt_after(first)
         for second, _, other in cases:
-            assert is_told(new_receipt, second) == (old_receipt.problems == other.problems), (first, second)
+            is_same = (first.code, first.variant, old_receipt.problems) == (
+                second.code,
+                second.variant,
+                other.problems,
+            )
+            assert is_told(new_receipt, second) == is_same, (first, second)
 
 
 def test_an_alarm_of_0_5_0_keeps_its_subject_and_its_texts(cases):
