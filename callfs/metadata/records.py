@@ -21,6 +21,7 @@ Key                              Exported  Value
 ``job/child-quota/<ID>``         rebuilt   The index of child quotas
 ``job/erase/<node>/``            no        An order to delete the uploads and thumbnails of an erased path
 ``job/read-cache/<node>``        no        A diskless node whose read cache may have content
+``job/refused/<name>``           no        The changes that an upgrade has refused
 ``layout/<goal>/<layout>/<ID>``  rebuilt   A file's entry in the layout index
 ``lock/<path>``, ``locks-of/``   yes       A WebDAV lock, by path and by user
 ``node/<ID>``                    no        A node's free space, and whether it has checked its disk

@@ -31,6 +31,7 @@ groups:
         #                    wrong.
         #   certificate      The node cannot get or renew its automatic certificate.
         #   clock            A node's clock is wrong or in doubt.
+        #   changes_refused  An upgrade has refused some of the last changes before it.
         #   clock_skew       The clocks of two nodes differ by more than 5 seconds.
         #   content_denied   The daemon's user may not read some blobs.
         #   corruption       Stored content failed its checksum within the last three days, even if it has been
