@@ -7,6 +7,8 @@ The node waits until its own state has reached that index, and then reads locall
 A member's identity is tied to its disk. A node that returns with an empty disk has forgotten its votes. It neither
 votes nor counts toward a quorum until it has been removed and has joined again.
 
+A node whose files have an earlier format takes no part until :mod:`callfs.migrations.raft` has upgraded them.
+
 The log is compacted at checkpoints. A member that is too far behind receives a snapshot in chunks.
 
 =========================  ================================================================================

@@ -26,6 +26,7 @@ the daemon is down, the commands run the checks of the machine in their own proc
 - ``eviction``: the check of Redis's eviction policy
 - ``early_purges``: the history that was recently purged early
 - ``refusals``: the writes that were refused to protect history
+- ``refused_changes``: the changes that an upgrade has refused
 - ``overload``: the alarms about lasting queues and repeated refusals of requests
 - ``acknowledgments``: ends the alarms about past events
 - ``sync_targets``: the lag of the directories that ``callfs sync --watch`` keeps up to date
