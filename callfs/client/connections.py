@@ -200,7 +200,6 @@ class ConnectionPool:
 
         :raises ConnectionFailed: no response was received.
         """
-        # A body that can be sent only once gets a new connection, because the server may have closed an idle one.
         connection = self._take_idle() or self._connect()
         file = connection.makefile("rb")
         try:

@@ -312,7 +312,7 @@ def test_ssh_key(page, node, admin):
     expect(page.get_by_label("Public key")).to_have_value("")
     page.get_by_label("Public key").fill("ssh-")
     expect(page.get_by_role("alert")).to_have_count(0)
-    choose(saved.encode("utf-16"))
+    choose(saved.encode("utf-16-le"))
     expect(page.get_by_role("alert")).to_contain_text("save it as UTF-8")
     choose(saved.encode("utf-8-sig"))
     expect(page.get_by_label("Public key")).to_have_value(saved)
