@@ -247,9 +247,3 @@ def home(alice: Client, request: pytest.FixtureRequest) -> str:
 def released_code(tmp_path_factory, needs_tools):
     """A directory with the package of the previous release."""
     return extract_release(tmp_path_factory.mktemp("released"))
-
-
-@pytest.fixture(scope="module")
-def format_4_code(tmp_path_factory, needs_tools):
-    """A directory with the package of the last release before format 5."""
-    return extract_release(tmp_path_factory.mktemp("released"), "0.4.0")
