@@ -10,6 +10,7 @@ from zope.interface.verify import verifyObject
 from callfs.cluster.interfaces import Applied, ChangeRefused, ClusterStatus, IReplicator, Membership
 from callfs.encryption.keys import Keyring
 from callfs.errors import MetadataUnavailable, OutcomeUnknown
+from callfs.formats import FORMAT
 from callfs.raft.membership import Member
 from callfs.raft.types import PeerStatus, Role, Status
 from callfs.web.internal.cluster import ClusterResource
@@ -23,8 +24,8 @@ ROUTES = (("GET", STATUS), ("POST", JOIN), ("POST", REMOVE), ("POST", TRANSFER))
 JOINING = {"node_id": "n3", "raft_addr": "10.0.0.3:7000", "api_endpoint": "https://n3.example:8443"}
 
 MEMBERS = (
-    Member("n1", "disk-1", "10.0.0.1:7000", "https://n1.example:8443", True, 1),
-    Member("n2", "disk-2", "10.0.0.2:7000", "", False, 2),
+    Member("n1", "disk-1", "10.0.0.1:7000", "https://n1.example:8443", True),
+    Member("n2", "disk-2", "10.0.0.2:7000", "", False),
 )
 
 
@@ -73,17 +74,13 @@ class Part:
         self.raft = core_status()
         self.open = True
 
-    def propose(self, command: bytes, version: int = 1, needs_space: bool = False) -> Deferred[Applied]:
+    def propose(self, command: bytes, needs_space: bool = False) -> Deferred[Applied]:
         """See :class:`IReplicator`."""
         return fail(MetadataUnavailable("no majority"))
 
     def read_barrier(self) -> Deferred[int]:
         """See :class:`IReplicator`."""
         return fail(MetadataUnavailable("no majority"))
-
-    def version(self) -> int:
-        """See :class:`IReplicator`."""
-        return 1
 
     def status(self) -> ClusterStatus:
         """See :class:`IReplicator`."""
@@ -191,7 +188,7 @@ class TestRoutes(ClusterRoutesCase):
                     "raft_addr": "10.0.0.1:7000",
                     "api_endpoint": "https://n1.example:8443",
                     "disk_id": "disk-1",
-                    "version": 1,
+                    "version": FORMAT,
                 },
                 {
                     "node_id": "n2",
@@ -199,7 +196,7 @@ class TestRoutes(ClusterRoutesCase):
                     "raft_addr": "10.0.0.2:7000",
                     "api_endpoint": "",
                     "disk_id": "disk-2",
-                    "version": 2,
+                    "version": FORMAT,
                 },
             ],
             "peers": [
