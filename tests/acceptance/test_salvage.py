@@ -242,6 +242,17 @@ def test_the_tables_of_an_older_database_are_found_without_its_header(tmp_path, 
     assert list(damaged.rows("records")) == list(intact.rows("records")) != []
 
 
+def test_the_lost_writes_in_an_older_raft_log_are_named(tmp_path):
+    unpack(FORMAT_2.with_name("format-7") / "plain/raft.tar.xz", tmp_path)
+    original = Original(SimpleNamespace(raft_metadata=True, raft_node_id="node-2"), tmp_path / "node-2/raft")
+    original.set_aside()
+    nothing_applied, lost = SimpleNamespace(rows=lambda _table: [(1, 0)], doubt=""), []
+    original.check_raft_log(nothing_applied, lost.append)
+    assert lost
+    assert all(each.startswith("latest write lost: /") for each in lost)
+    assert "Raft log" in nothing_applied.doubt
+
+
 def test_the_locks_of_format_2_are_converted(start_daemon):
     node = start_daemon(start=False)
     for name in ("sqlite.tar.xz", "root.tar.xz"):
