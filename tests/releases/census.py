@@ -29,6 +29,7 @@ from callfs.cli.two_way.disk import DATABASE
 from callfs.cli.two_way.status import STATUS
 from callfs.cluster.command_envelope import decode_request
 from callfs.daemon import foreign_files
+from callfs.formats import is_current
 from callfs.fs.changes.position import Position
 from callfs.jobs.maintenance import bucket_ranges, bucket_sweep, statistics
 from callfs.jobs.notifications.receipts import Receipt
@@ -42,6 +43,7 @@ from callfs.metadata.single_record import SingleRecord
 from callfs.metadata.sqlite import queries
 from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.metadata.system_attributes import DECLARATIONS
+from callfs.migrations.raft.commands import convert
 from callfs.offline import generation
 from callfs.offline.lineage import Lineage
 from callfs.raft.messages import Entry, EntryKind
@@ -297,7 +299,11 @@ def _in_raft_log(path):
             msgspec.msgpack.decode(data, type=list[Entry])
             for (data,) in database.execute("SELECT entries FROM runs")
         ]
-    for entry in (each for run in runs for each in run if each.kind == EntryKind.COMMAND):
+        (version,) = database.execute("PRAGMA user_version").fetchone()
+    entries = [each for run in runs for each in run]
+    if not is_current(version):
+        entries = [convert(each).entry for each in entries]
+    for entry in (each for each in entries if each.kind == EntryKind.COMMAND):
         request = decode_request(entry.data)
         if not request.client:  # a client's registration
             continue

@@ -15,6 +15,51 @@ from tests.support.archives import unpack
 UNRELEASED = set()
 """The kinds that are newer than the newest sample. Add a step that stores one before you list it here."""
 
+CONVERTED = {
+    "sync_state": [
+        "cli.two_way.planning.values.BaseEntry is stored as an array, and its fields have other positions",
+        "cli.two_way.planning.values.BaseEntry.inode is gone",
+    ],
+    "findings": [
+        "jobs.maintenance.bucket_sweep._Outcome.alarm no longer allows "
+        "['class', 'storage.finding_format.EncodedFinding']",
+        "jobs.stored_alarms._Raised.finding was ['class', 'storage.finding_format.EncodedFinding'], and is "
+        "['map', ['str'], ['any']]",
+    ],
+    "raft.commands": [
+        "cluster.command_envelope.Request is stored as an array, and its fields have other positions",
+        "cluster.command_envelope.Request.version is gone",
+        "raft.membership.Member is stored as an array, and its fields have other positions",
+        "raft.membership.Member.version is gone",
+        "command activate is gone",
+        "command postpone_replication is gone",
+        "command queue_repair is gone",
+        "metadata.buckets.multipart.CompleteUpload.replicate is gone",
+        "metadata.buckets.multipart.PutPart.replicate is gone",
+        "metadata.commands.CreateFile.replicate is gone",
+        "metadata.commands.PutFile.replicate is gone",
+        "metadata.commands.Relocate.replicate is gone",
+        "metadata.decisions.history.unfinished.KeepUnfinished.replicate is gone",
+    ],
+    "exports": [
+        "metadata.export_format.ReplicationRecord has another tag",
+        "metadata.export_format.ReplicationRecord.inode is new and required",
+        "metadata.export_format.ReplicationRecord.replication is gone",
+        "row replication is gone",
+    ],
+    "stores.changes": ["record job/level is gone"],
+    None: [
+        "metadata.interfaces.StoreStatistics.repairs is gone",
+        "metadata.interfaces.StoreStatistics.replications is gone",
+        "record replacing/* is gone",
+    ],
+}
+"""
+The deliberate changes of stored types, by the module of ``callfs.migrations`` that converts the old values.
+
+Those under ``None`` need no conversion, because decoding ignores the values and nothing needs them.
+"""
+
 
 def test_the_newest_sample_has_every_kind():
     newest = max(archive.number for archive in archives(3))
@@ -23,7 +68,8 @@ def test_the_newest_sample_has_every_kind():
 
 @pytest.mark.parametrize("file", sorted(DATA.glob("*/schemas.json")), ids=lambda file: file.parent.name)
 def test_stored_types_stay_compatible(file):
-    assert schemas.incompatibilities(json.loads(file.read_text()), schemas.describe(census.stored_types())) == []
+    found = schemas.incompatibilities(json.loads(file.read_text()), schemas.describe(census.stored_types()))
+    assert found == sorted(each for changes in CONVERTED.values() for each in changes)
 
 
 @pytest.mark.parametrize("archive", sorted(DATA.glob("*/backup-lines.tar.xz")), ids=lambda file: file.parent.name)
@@ -31,6 +77,7 @@ def test_every_tag_of_a_snapshot_is_understood(archive, tmp_path):
     unpack(archive, tmp_path)
     listing = (tmp_path / "snapshots.json").read_text()
     understood = {each.id: set(tags_for(each)) for each in parse_snapshots(listing)}
+    listing = listing.replace('"diverged-sequence=', '"sequence=')  # as callfs.migrations.backups converts it
     assert {each["id"]: set(each["tags"]) - understood[each["id"]] for each in json.loads(listing)} == {
         name: set() for name in understood
     }

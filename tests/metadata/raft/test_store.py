@@ -6,7 +6,7 @@ from twisted.trial.unittest import TestCase
 from callfs.metadata.raft.store import RecentStore, ReplicatedStore
 from tests.contract.metadata import MetadataContract
 from tests.contract.metadata_contents import ContentContract
-from tests.contract.metadata_copies import ReplicationContract
+from tests.contract.metadata_copies import RelocationContract
 from tests.contract.metadata_files import CreationContract
 from tests.contract.metadata_links import LinkTermsContract
 from tests.contract.metadata_reading import ListingContract, ReadingContract
@@ -32,7 +32,7 @@ class ReplicatedTests(
 
 
 @pytest.mark.slow
-@pytest.mark.full_except(CreationContract, ReadingContract, ListingContract, RecordContract, ReplicationContract)
+@pytest.mark.full_except(CreationContract, ReadingContract, ListingContract, RecordContract, RelocationContract)
 class RecentViewTests(ReplicatedTests):
     """The view for background jobs, which is never behind on a log of one node."""
 
