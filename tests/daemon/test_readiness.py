@@ -28,7 +28,7 @@ class TestTogether(SynchronousTestCase):
         self.looks: list[Deferred[None]] = []
         locks = SimpleNamespace(check=lambda: succeed(None))
         node = SimpleNamespace(
-            site=SimpleNamespace(ready=True),
+            site=SimpleNamespace(upgrade_wait=None, ready=True),
             store=SimpleNamespace(check=self._check),
             locks=SimpleNamespace(service=locks),
             disk=None,
@@ -97,7 +97,7 @@ class TestBucket(SynchronousTestCase):
         self.metrics = Metrics()
         answered = SimpleNamespace(check=lambda: succeed(None))
         node = SimpleNamespace(
-            site=SimpleNamespace(ready=True),
+            site=SimpleNamespace(upgrade_wait=None, ready=True),
             store=answered,
             locks=SimpleNamespace(service=answered),
             disk=None,
