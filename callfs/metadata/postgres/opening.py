@@ -14,7 +14,7 @@ from callfs.metadata.interfaces import StoreUnusable, WrongStore
 from callfs.metadata.postgres import indexes
 from callfs.metadata.postgres.connection import Connection
 from callfs.metadata.postgres.queries import is_empty
-from callfs.migrations.postgres.upgrade import identity_of, upgrade, version_of
+from callfs.migrations.postgres.upgrade import explain_to_older_versions, identity_of, upgrade, version_of
 from callfs.migrations.stores.takeover import Takeover
 
 MIN_SERVER_VERSION = 120000
@@ -162,6 +162,7 @@ def _create(connection: Connection, token_bytes: TokenBytes) -> None:
     connection.execute((resources.files("callfs.metadata.postgres") / "schema/tables.sql").read_text("utf-8"))
     connection.execute("INSERT INTO callfs_migrations (number) VALUES (%s)", (FORMAT,))
     connection.execute("INSERT INTO callfs_fs_store (id) VALUES (%s)", (new_store_id(token_bytes),))
+    explain_to_older_versions(connection)
 
 
 def _existing_tables(connection: Connection, names: Sequence[str]) -> list[str]:

@@ -55,6 +55,13 @@ _NODE_SESSIONS = """SELECT FROM pg_stat_activity
     AND (backend_start IS NULL OR backend_start < now() - interval '1 second'
         AND (state = 'disabled' OR query ~ 'callfs_|inodes|FROM store|^COMMIT|^ROLLBACK'))"""
 
+# Older versions read the store's ID before its format, and in their health check.
+_REFUSAL = """CREATE FUNCTION callfs_upgraded() RETURNS text LANGUAGE plpgsql AS $$ BEGIN
+        RAISE object_not_in_prerequisite_state
+            USING MESSAGE = 'this store was written by a newer CallFS: reinstall that version';
+    END $$;
+    CREATE VIEW callfs_store AS SELECT callfs_upgraded() AS id"""
+
 
 def script(number: int) -> str:
     """Return the SQL of a migration."""
@@ -97,6 +104,12 @@ def upgrade(connection: Connection, version: int, takeover: Takeover) -> None:
         if effects := change(facts):
             execute_statements(connection, tuple(statements_for(effects, facts.counts)))
     connection.execute("DROP TABLE callfs_replications")
+    explain_to_older_versions(connection)
+
+
+def explain_to_older_versions(connection: Connection) -> None:
+    """Give older versions a clear error message for a new or upgraded store."""
+    connection.execute(_REFUSAL)
 
 
 def _is_in_use(connection: Connection, version: int) -> bool:

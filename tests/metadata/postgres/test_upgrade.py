@@ -175,7 +175,7 @@ class UpgradeTests(PostgresBinding, TestCase):
                 old.execute(statement, prepare=True)
             await self.opened(dsn)
             for statement in statements:
-                with pytest.raises(psycopg.Error, match=r"does not exist|a newer CallFS has upgraded|from view"):
+                with pytest.raises(psycopg.Error, match=r"does not exist|written by a newer CallFS|from view"):
                     old.execute(statement, prepare=True)
             assert old.execute("SELECT max(number) FROM callfs_migrations").fetchall() == [(8,)]
 

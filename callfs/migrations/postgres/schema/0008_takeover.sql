@@ -19,12 +19,5 @@ ALTER TABLE callfs_records RENAME TO callfs_fs_records;
 ALTER TABLE callfs_pending_changes RENAME TO callfs_fs_pending_changes;
 ALTER TABLE callfs_outcomes RENAME TO callfs_fs_outcomes;
 
--- Older versions read the store's ID before its format, and in their health check. Tell them why they cannot.
-CREATE FUNCTION callfs_upgraded() RETURNS text LANGUAGE plpgsql AS
-$$ BEGIN
-    RAISE object_not_in_prerequisite_state USING MESSAGE = 'a newer CallFS has upgraded this store: reinstall that version';
-END $$;
-CREATE VIEW callfs_store AS SELECT callfs_upgraded() AS id;
-
 -- These rows marked the formats 4 to 7, which had the same tables as format 3.
 DELETE FROM callfs_migrations WHERE number >= 1000000;
