@@ -215,7 +215,7 @@ class TestRefused:
             ("cut in a line", "line 4: the line is truncated"),
             ("damaged", "line 3: the record is damaged"),
             ("changed", "checksum"),
-            ("newer", "version 9"),
+            ("newer", "has format 9, written by a newer CallFS"),
             ("foreign", "isn't an export"),
             ("empty", "it is empty"),
         ],
@@ -228,7 +228,7 @@ class TestRefused:
             "cut in a line": [*good[:3], good[3][:20]],
             "damaged": [*good[:2], b"{]\n", *good[3:]],
             "changed": [line.replace(b'"condemned_at":8', b'"condemned_at":9') for line in good],
-            "newer": [good[0].replace(b'"version":5', b'"version":9'), *good[1:]],
+            "newer": [good[0].replace(b'"version":8', b'"version":9'), *good[1:]],
             "foreign": [b"SQLite format 3\0\n"],
             "empty": [],
         }[name]

@@ -38,8 +38,7 @@ class ExportTests(RedisBinding, StoreTests, TestCase):
         await self.apply(make.move("/deep/er", "/a/moved"))
         await self.apply(make.put("/small", **make.small(b"changed")))
         await self.apply(make.issue_link(await self.existing("/small")))
-        for path in ("/a", "/queued"):
-            await self.remove_tree(path)
+        await self.remove_tree("/a")
         garbage = await self.store.garbage(2**62, "localfs", "node-1")
         await self.apply(DropGarbage(at=make.tick(), ids=tuple(row.id for row in garbage)))
         await self.apply(RegisterInstance(at=make.tick(), instance_id="node-2", root_id=None, api_endpoint="new"))
