@@ -188,7 +188,7 @@ class RecoveredLogTests(LogCase):
         assert after.saved.hard_state == HardState(8, None, 10)
         assert after.identity.disk_id != before.identity.disk_id
         (member,) = self.recovery_membership(last).members
-        assert member == Member("n1", after.identity.disk_id, "127.0.0.1:7001", "http://n1", True, 2)
+        assert member == Member("n1", after.identity.disk_id, "127.0.0.1:7001", "http://n1", True)
         assert after.cluster_id == self.recovery_membership(last).cluster_id
 
     def recovery_membership(self, entry: Entry) -> Membership:

@@ -26,7 +26,7 @@ from tests.support.mounts import SmallDisk
 from tests.support.waiting import eventually
 
 HERE = Path(__file__).parents[3]
-MEMBERSHIP = Membership("c1", (Member("n1", "d1", "n1:1", "http://n1", True, 3),))
+MEMBERSHIP = Membership("c1", (Member("n1", "d1", "n1:1", "http://n1", True),))
 
 
 def entries(first: int, last: int, term: int = 1) -> tuple[Entry, ...]:

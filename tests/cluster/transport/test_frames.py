@@ -72,7 +72,7 @@ def test_no_frame_is_made_that_nobody_would_read() -> None:
         add_length_prefix(bytes(MAX_FRAME_BYTES + 1))
 
 
-MEMBERSHIP = Membership("c1", (Member("n1", "d1", "n1:1", "http://n1", True, 3),))
+MEMBERSHIP = Membership("c1", (Member("n1", "d1", "n1:1", "http://n1", True),))
 GOOD: Sequence[tuple[Callable[[bytes], object], type[Exception], object]] = (
     (decode, MalformedFrame, Ping()),
     (decode, MalformedFrame, RequestFrame(7, b"question")),

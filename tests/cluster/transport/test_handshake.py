@@ -206,7 +206,7 @@ def test_another_format_is_refused(other_format: int) -> None:
         Hello("callfs-raft", 1, 1, A, "b", b"short"),
         Hello("callfs-raft", 1, 1, identity(""), "b", bytes(NONCE_BYTES)),
         Hello("callfs-raft", 1, 1, identity("a" * 1000), "b", bytes(NONCE_BYTES)),
-        Challenge(1, A, bytes(NONCE_BYTES)),
+        Challenge(A, bytes(NONCE_BYTES)),
         Proof(bytes(32)),
     ],
 )
