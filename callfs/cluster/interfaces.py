@@ -322,6 +322,9 @@ class IMigration(Interface):
     def unavailable() -> MetadataUnavailable:
         """Return the error for requests while :meth:`run` is in progress."""
 
+    def former_peers(stored: StoredLog) -> Mapping[str, str]:
+        """Return the addresses of the members before the upgrade, for a node that it has left without a log."""
+
     def handle_request(peer: PeerIdentity, payload: bytes, stored: StoredLog, has_state: bool) -> Deferred[bytes]:
         """
         Respond to a peer that is being upgraded. This node's own upgrade may have ended long ago.

@@ -1,6 +1,7 @@
 """A cluster node: the Raft core combined with a clock, a log on disk, a transport and a state machine."""
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, cast
 
 from twisted.internet.defer import CancelledError, Deferred, fail, succeed
@@ -164,6 +165,7 @@ class RaftNode:
         try:
             self._stored = await self._migration.run(self._disk_log.file, self._stored, in_thread)
             await self._take_part(self._stored, wait_for_space=True)
+            self._transport.identity_changed()  # peers that have moved announce their addresses again
         except CancelledError:
             pass
         except CannotTakePart as error:
@@ -243,10 +245,13 @@ class RaftNode:
             )
         except ValueError as error:
             raise self._inconsistent(f"the raft log of this node is inconsistent ({error})") from error
+        settings = self._settings
+        if self._migration is not None and not core.membership.members:
+            settings = replace(settings, peers={**self._migration.former_peers(self._stored), **settings.peers})
         self._member = ClusterMember(
             core,
             self._identity,
-            settings=self._settings,
+            settings=settings,
             reactor=self._reactor,
             pool=self._pool,
             log=self._disk_log,

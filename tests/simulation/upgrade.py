@@ -12,10 +12,9 @@ from msgspec.structs import replace
 
 from callfs.migrations.raft import election
 from callfs.migrations.raft.election import UNKNOWN_COPY, Copy, Download, Prepare, Status
-from callfs.migrations.raft.files import first_write
+from callfs.migrations.raft.files import first_status, first_write
 from callfs.raft.membership import NO_MEMBERSHIP
 from callfs.raft.messages import Entry, EntryKind
-from callfs.raft.state import load_membership_history
 from callfs.raft.types import SnapshotMeta
 from tests.simulation.invariants import Violation
 from tests.simulation.machine import Machine
@@ -103,11 +102,9 @@ class UpgradedNode(Node):
 
     def _first_status(self):
         saved = self.contents.saved(self.machine)
-        last = saved.entries[-1] if saved.entries else saved.point
-        membership = load_membership_history(saved).current
-        was_contacted = membership.members or saved.hard_state.term
-        chosen = None if was_contacted else UNKNOWN_COPY
-        return Status(self.name, self.contents.disk_id, (last.term, last.index), membership, chosen=chosen)
+        status = first_status(self.name, self.contents.disk_id, saved)
+        was_contacted = status.membership.members or saved.hard_state.term
+        return status if was_contacted else replace(status, chosen=UNKNOWN_COPY)
 
     # A waiting node has no core.
 
@@ -163,6 +160,8 @@ class UpgradedNode(Node):
             return
         oldest = self.world.schedule.now - STATUS_LIFETIME
         peers = [status for at, status in self._heard.values() if at >= oldest]
+        if outdated := election.outdated_peers(self._status, peers):
+            raise Violation("leader completeness", f"{self.name} has committed more than {outdated}")
         own = self._status = replace(self._status, can_stand=election.can_stand(self._status, peers))
         match election.next_step(own, peers, self._spare):
             case Status() as status:

@@ -4,7 +4,7 @@ The Raft log file: SQLite in WAL mode, with an fsync on every commit and a check
 ::
 
     facts     identity (node ID and disk ID), hard_state, point (the compaction point), cluster, format
-              (that of the entries), and takeover (the node's part in the last upgrade)
+              (that of the entries), and takeover-N (the node's part in the upgrade to format N)
     runs      the entries after the compaction point; each batch is one row with one checksum
 
 SQLite recovers from a torn write at the end of its write-ahead log. Any other corruption makes the file unusable.
@@ -48,6 +48,8 @@ PRAGMA application_id = {APPLICATION_ID};
 PRAGMA user_version = {FORMAT};
 COMMIT;
 """
+_TAKEOVER = f"takeover-{FORMAT}"
+"""The name of a fact. The next upgrade must not find the outcome of this one."""
 _WAL_SIZE_LIMIT_BYTES = 64 * 1024 * 1024
 _CHECKSUM_BYTES = 8
 _PAGE_BYTES = 4096
@@ -176,7 +178,7 @@ class LogFile:
         """Durably store this node's part in an upgrade, and mark the file so that earlier formats refuse it."""
         with self.connection:
             self.connection.execute("BEGIN IMMEDIATE")
-            self.put_fact("takeover", status)
+            self.put_fact(_TAKEOVER, status)
             self.connection.execute(f"PRAGMA user_version = {FORMAT}")
 
     def restart(self, write: Write) -> StoredLog:
@@ -317,7 +319,7 @@ class LogFile:
             self._load_fact("cluster", str, ""),
             saved,
             self._load_fact("format", int, 0),
-            self._load_fact("takeover", bytes, b""),
+            self._load_fact(_TAKEOVER, bytes, b""),
         )
 
     def _load_fact[T](self, name: str, kind: type[T], default: Any) -> T:

@@ -11,11 +11,19 @@ from typing import Any, NamedTuple
 import msgspec
 
 from callfs.cluster.command_envelope import Request, encode_request
+from callfs.cluster.log.file import StoredLog
+from callfs.errors import CallFSError, ContentMoved, FileAlreadyExists, FileNotFound, PreconditionFailed
+from callfs.formats import is_current
+from callfs.metadata.decisions.tree.quotas import NEEDED_ACCOUNTS
 from callfs.metadata.raft.execute import METADATA
 from callfs.migrations.exports import QueuedTask
 from callfs.migrations.stores.replication_queue import DamagedShards, ReplicationTask
 from callfs.raft.messages import Entry, EntryKind
 
+_MODES = 2
+"""The lowest command version under which a private directory hid its entries."""
+_MOVERS_CHARGED = 7
+"""The lowest command version under which a move or a restore counted against the quota of its user."""
 _TODAYS_RULES = 10
 """The lowest command version under which every command was accepted or refused as it is today."""
 
@@ -39,13 +47,13 @@ class Converted(NamedTuple):
     """
     An entry in the current format.
 
-    :param followed_other_rules: whether its own release may have accepted a command that today's rules refuse.
+    :param version: the command version of the old entry.
     :param tasks: the replication tasks that its command queued, each with the ID of its file. That is ``None`` for
         the file in the command's result.
     """
 
     entry: Entry
-    followed_other_rules: bool = False
+    version: int = 0
     tasks: Sequence[tuple[str | None, ReplicationTask]] = ()
 
 
@@ -64,9 +72,25 @@ def convert(entry: Entry) -> Converted:
         tasks = _take_tasks(command)
         if command.get("command") in _DROPPED:
             return Converted(Entry(entry.index, entry.term, EntryKind.NOOP, b""), tasks=tasks)
+        if old.version < _MOVERS_CHARGED and command.get("command") in ("move", "restore"):
+            command["principal"].pop("quota", None)
         data = METADATA + msgspec.msgpack.encode(command)
     request = encode_request(Request(old.client, old.sequence, old.lowest, old.at, data))
-    return Converted(Entry(entry.index, entry.term, entry.kind, request), old.version < _TODAYS_RULES, tasks)
+    return Converted(Entry(entry.index, entry.term, entry.kind, request), old.version, tasks)
+
+
+def current_entries(stored: StoredLog) -> Sequence[Entry]:
+    """Return the entries of a log of any format, in the current one."""
+    entries = stored.saved.entries
+    return entries if is_current(stored.format) else [convert(each).entry for each in entries]
+
+
+def may_have_been_accepted(version: int, error: CallFSError) -> bool:
+    """Return whether a command that is refused today may have succeeded in its own release, on the same tree."""
+    if isinstance(error, FileNotFound):
+        return version < _MODES
+    follows_from_tree = isinstance(error, ContentMoved | FileAlreadyExists | PreconditionFailed)
+    return version < _TODAYS_RULES and not follows_from_tree and NEEDED_ACCOUNTS not in error.details
 
 
 def _take_tasks(command: dict[str, Any]) -> list[tuple[str | None, ReplicationTask]]:

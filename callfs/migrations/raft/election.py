@@ -64,9 +64,11 @@ class Status(msgspec.Struct, frozen=True):
 
     :param log_end: the term and the index of the last entry in its old log.
     :param membership: the latest membership in its old log, or that of the copy once it has accepted one.
+    :param committed: the term and the index of the last entry in its old log that it knows to be committed.
     :param vote: the highest ballot that it has voted for or accepted. It accepts no lower one.
     :param accepted: the ballot in which it has accepted ``copy``.
     :param copy: the copy that it has accepted, or has prepared for its own ballot.
+    :param copy_end: the term and the index of the copy that it has accepted, or knows to be chosen.
     :param chosen: the ID of the chosen copy, once it knows that there is one. It then holds that copy or none.
     :param can_stand: the result of :func:`can_stand`. It affects only who stands, so it need not be durable.
     """
@@ -75,9 +77,11 @@ class Status(msgspec.Struct, frozen=True):
     disk_id: str
     log_end: tuple[Count, Count] = (0, 0)
     membership: Membership = NO_MEMBERSHIP
+    committed: tuple[Count, Count] = (0, 0)
     vote: Ballot = NO_BALLOT
     accepted: Ballot = NO_BALLOT
     copy: Copy | None = None
+    copy_end: tuple[Count, Count] | None = None
     chosen: str | None = None
     can_stand: bool = False
 
@@ -109,6 +113,16 @@ def missing_voters(own: Status, peers: Sequence[Status]) -> list[str]:
     return [name for name in own.membership.voters if name not in present]
 
 
+def outdated_peers(own: Status, peers: Sequence[Status]) -> list[str]:
+    """
+    Return the peers whose copy lacks an entry that this node knows to be committed. It must not follow those.
+
+    This happens only if a majority has returned to the old version after a takeover, from copies of their disks.
+    """
+    term, index = own.committed
+    return [each.node_id for each in peers if (end := each.copy_end) and (end[0] < term or end[1] <= index)]
+
+
 def can_stand(own: Status, peers: Sequence[Status]) -> bool:
     """Return whether a majority of the voters would vote for this node."""
     return _has_majority(own, peers, lambda each: each.rank <= own.rank)
@@ -121,8 +135,11 @@ def next_step(own: Status, peers: Sequence[Status], spare: Copy | None) -> Step 
     :param peers: the latest statuses of the upgraded nodes that it can reach.
     :param spare: a copy that it has just downloaded. A copy that it has just prepared is in ``own.copy``.
     """
-    if chosen := [each.chosen for each in peers if each.chosen is not None]:
-        return replace(own, chosen=max(chosen), copy=_find(max(chosen), own.copy, spare))
+    if decided := [each for each in peers if each.chosen is not None]:
+        source = max(decided, key=lambda each: each.chosen != UNKNOWN_COPY)
+        return replace(
+            own, chosen=source.chosen, copy=_find(source.chosen, own.copy, spare), copy_end=source.copy_end
+        )
     if own.accepted != NO_BALLOT and _has_majority(own, peers, lambda each: each.accepted == own.accepted):
         assert own.copy is not None
         return replace(own, chosen=own.copy.id)
@@ -131,7 +148,8 @@ def next_step(own: Status, peers: Sequence[Status], spare: Copy | None) -> Step 
         return _accept(own, holder, spare)
     is_candidate = own.vote.node_id == own.node_id and own.accepted < own.vote
     if is_candidate and _has_majority(own, peers, lambda each: each.vote == own.vote):
-        return replace(own, accepted=own.vote)
+        assert own.copy is not None
+        return _with_accepted(own, own.vote, own.copy)
     return _vote_or_stand(own, peers)
 
 
@@ -139,15 +157,20 @@ def _accept(own: Status, holder: Status, spare: Copy | None) -> Step:
     assert holder.copy is not None
     if (copy := _find(holder.copy.id, own.copy, spare)) is None:
         return Download(holder)
-    return replace(own, vote=holder.accepted, accepted=holder.accepted, copy=copy, membership=copy.meta.membership)
+    return _with_accepted(own, holder.accepted, copy)
+
+
+def _with_accepted(own: Status, ballot: Ballot, copy: Copy) -> Status:
+    end = copy.meta.term, copy.meta.index
+    return replace(own, vote=ballot, accepted=ballot, copy=copy, copy_end=end, membership=copy.meta.membership)
 
 
 def _vote_or_stand(own: Status, peers: Sequence[Status]) -> Step | None:
     latest = max(each.vote for each in (own, *peers))
     able = [each for each in (own, *peers) if each.can_stand]
     candidate = next((each for each in able if each.node_id == latest.node_id and each.vote == latest), None)
-    if candidate is not None:
-        return replace(own, vote=latest) if latest > own.vote and candidate.rank >= own.rank else None
+    if candidate is not None and candidate.rank >= own.rank:
+        return replace(own, vote=latest) if latest > own.vote else None
     if max(able, key=lambda each: (each.rank, each.node_id), default=None) is not own:
         return None
     return Prepare() if own.copy is None else replace(own, vote=Ballot(latest.number + 1, own.node_id))
@@ -159,5 +182,5 @@ def _has_majority(own: Status, peers: Sequence[Status], agrees: Callable[[Status
     return sum(map(agrees, voters)) >= majority(len(own.membership.voters))
 
 
-def _find(copy_id: str, *copies: Copy | None) -> Copy | None:
+def _find(copy_id: str | None, *copies: Copy | None) -> Copy | None:
     return next((each for each in copies if each is not None and each.id == copy_id), None)

@@ -32,7 +32,7 @@ from callfs.raft.state import check_persisted_state, load_membership_history
 from callfs.raft.types import HardState, PersistedState, SnapshotMeta, Write, reconcile_with_state
 from callfs.runtime.durable_files import make_directories, sync_path
 from callfs.runtime.failpoints import Failpoint
-from callfs.runtime.file_status import matching
+from callfs.runtime.file_status import is_file, matching
 
 _BUSY_SECONDS = 10.0
 _NO_STATE = SnapshotMeta(0, 0, NO_MEMBERSHIP)
@@ -79,14 +79,13 @@ class TakeoverFiles:
         """
         Return this node's status, without writing anything.
 
-        :raises StateUnusable: the state is unreadable, or does not match the log.
+        :raises StateUnusable: the state or the copy is damaged, or the state does not match the log.
         """
-        if (status := stored_status(self._stored)) is not None:
-            return status
-        saved = self._old_log()
-        last = saved.entries[-1] if saved.entries else saved.point
-        identity, membership = self._stored.identity, load_membership_history(saved).current
-        return Status(identity.node_id, identity.disk_id, (last.term, last.index), membership)
+        if (status := stored_status(self._stored)) is None:
+            return first_status(self._stored.identity.node_id, self._stored.identity.disk_id, self._old_log())
+        if status.copy is not None:
+            self._verify(status.copy)
+        return status
 
     def store_status(self, status: Status) -> None:
         """Store this node's status. From then on, older versions refuse the log."""
@@ -128,8 +127,7 @@ class TakeoverFiles:
         :raises StateUnusable: the file differs from the peer's.
         """
         path = self._path(copy.id)
-        if _digest(path) != copy.sha256:
-            raise StateUnusable("the downloaded metadata does not match its checksum")
+        self._verify(copy)
         self._failpoint("takeover.downloaded")
         if (old := self._old_state()) is not None:
             received = DatabaseFile(path, read_only=False, busy_seconds=_BUSY_SECONDS)
@@ -152,6 +150,7 @@ class TakeoverFiles:
             self._forget_position()
         else:
             point = status.copy.meta
+            self._verify(status.copy)
             self._states.switch_to(self._path(status.copy.id).name)
         self._failpoint("takeover.switched")
         for name in (SNAPSHOT_DIRECTORY, INCOMING_DIRECTORY):
@@ -169,6 +168,10 @@ class TakeoverFiles:
         """
         with closing(self._states), closing(self._states.open().writer(_BUSY_SECONDS)) as connection:
             write_meta(connection, _NO_STATE, 0)
+
+    def _verify(self, copy: Copy) -> None:
+        if not is_file(path := self._path(copy.id)) or _digest(path) != copy.sha256:
+            raise StateUnusable(f"the upgraded metadata in {path} is missing, or does not match its checksum")
 
     def _seal(self, copy: Copy) -> Copy:
         path = self._path(copy.id)
@@ -198,6 +201,13 @@ class TakeoverFiles:
                 "empty its raft.data_dir, and join it again"
             ) from error
         return saved
+
+
+def first_status(node_id: str, disk_id: str, saved: PersistedState) -> Status:
+    """Return the status of a node that has only its old log."""
+    ends = [(each.term, each.index) for each in (saved.point, *saved.entries)]
+    committed = ends[max(saved.hard_state.commit, saved.applied) - saved.point.index]
+    return Status(node_id, disk_id, ends[-1], load_membership_history(saved).current, committed)
 
 
 def first_write(old: HardState, point: SnapshotMeta) -> Write:

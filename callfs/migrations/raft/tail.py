@@ -10,10 +10,9 @@ from twisted.logger import Logger
 from callfs import paths
 from callfs.cluster.applier import UnsupportedEntry, decode_steps
 from callfs.cluster.interfaces import Outcome, SnapshotMeta, StateUnusable, Step
-from callfs.errors import CallFSError, ContentMoved, FileAlreadyExists, FileNotFound, PreconditionFailed
+from callfs.errors import CallFSError
 from callfs.ids import TokenBytes, new_inode_id
 from callfs.metadata.commands import Command, CreateDirectory, CreateFile, PutFile, WriteRecords
-from callfs.metadata.decisions.tree.quotas import NEEDED_ACCOUNTS
 from callfs.metadata.raft.codec import decode_command, decode_outcome
 from callfs.metadata.raft.execute import METADATA, StatePart
 from callfs.metadata.raft.writer import StateWriter
@@ -21,7 +20,7 @@ from callfs.metadata.refused_changes import REFUSED_CHANGES, RefusedChanges
 from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.metadata.sqlite.queries import named_blobs
 from callfs.metadata.sqlite.transaction import Transaction
-from callfs.migrations.raft.commands import Converted, convert
+from callfs.migrations.raft.commands import Converted, convert, may_have_been_accepted
 from callfs.migrations.stores.replication_queue import commands_for
 from callfs.model import ROOT_INODE_ID, ROOT_USER, Principal
 from callfs.raft.messages import Entry
@@ -111,15 +110,9 @@ def _new_refusals(results: Sequence[_Result]) -> list[_Refusal]:
         if command is None or error is None or not hasattr(command, "principal"):
             continue
         # After the first such refusal, the tree differs from the one that the old version had.
-        if refusals or (converted.followed_other_rules and not _is_routine(error)):
+        if refusals or may_have_been_accepted(converted.version, error):
             refusals.append((converted.entry.index, command, error))
     return refusals
-
-
-def _is_routine(error: CallFSError) -> bool:
-    """Return whether a refusal follows from the tree alone, so that every release gave it for the same tree."""
-    kinds = ContentMoved, FileAlreadyExists, FileNotFound, PreconditionFailed
-    return isinstance(error, kinds) or NEEDED_ACCOUNTS in error.details
 
 
 def _report(

@@ -13,7 +13,7 @@ from twisted.logger import Logger
 from twisted.python.threadpool import ThreadPool
 from zope.interface import implementer
 
-from callfs.cluster.interfaces import IMigration, ITransport, PeerIdentity
+from callfs.cluster.interfaces import IMigration, ITransport, PeerIdentity, StateUnusable
 from callfs.cluster.log.file import LogFile, StoredLog
 from callfs.cluster.peer_addresses import PeerAddressBook
 from callfs.cluster.rpc_messages import CHUNK_BYTES, MIGRATION_PREFIX
@@ -114,6 +114,10 @@ class Takeover:
             return UpgradeWaiting(text, self._awaited)
         return MetadataUnavailable(_UPGRADING)
 
+    def former_peers(self, stored: StoredLog) -> Mapping[str, str]:
+        status = stored_status(stored)
+        return {} if status is None else {each.node_id: each.raft_address for each in status.membership.members}
+
     @returns_deferred
     async def run(self, log: LogFile, stored: StoredLog, in_thread: InThread) -> StoredLog:
         files = self._files = TakeoverFiles(
@@ -146,6 +150,11 @@ class Takeover:
         await deferLater(self._reactor, self._random.randrange(*_POLL_MILLISECONDS) / 1000)
         answers = await gather_all([self._status_of(name) for name in self._transport.connected()])
         peers = [each for each in answers if each is not None]
+        if outdated := election.outdated_peers(own, peers):
+            raise StateUnusable(
+                f"the metadata of {', '.join(outdated)} is from an earlier upgrade, and lacks changes that this "
+                "node has. Stop each such node, empty its raft.data_dir, and start this node again"
+            )
         is_able = self._reactor.seconds() >= self._retry_at
         own = self._status = replace(own, can_stand=is_able and election.can_stand(own, peers))
         step = election.next_step(own, peers, self._spare)
@@ -154,12 +163,11 @@ class Takeover:
             return
         try:
             await self._take(step, own, files, in_thread)
-        except _NETWORK_ERRORS as error:
-            self._log.warn(
-                "can't download the upgraded metadata: {error}", event="raft_takeover_failed", error=error
-            )
-        except _LOCAL_ERRORS as error:
-            await self._back_off(error, files, in_thread)
+        except (*_NETWORK_ERRORS, *_LOCAL_ERRORS) as error:
+            self._back_off(error)
+            # A status may have become durable despite the error, and then it needs its copy.
+            if not isinstance(step, Status):
+                await in_thread(files.discard_copies, own.copy)
         else:
             self._retry_seconds = 0.0
 
@@ -193,26 +201,27 @@ class Takeover:
         downloaded: Copy = await in_thread(files.complete, copy)
         return downloaded
 
-    async def _back_off(self, error: Exception, files: TakeoverFiles, in_thread: InThread) -> None:
-        """Let another node stand for a while, and free the space of the unfinished copy."""
+    def _back_off(self, error: Exception) -> None:
+        """Let another node stand for a while."""
         assert self._status is not None
         shortest, longest = _RETRY_SECONDS
         self._retry_seconds = min(max(shortest, 2 * self._retry_seconds), longest)
         self._retry_at = self._reactor.seconds() + self._retry_seconds
-        self._status, self._spare = replace(self._status, can_stand=False), None
+        self._status = replace(self._status, can_stand=False)
         self._log.error(
-            "can't upgrade the metadata: {error}. It needs free space for one more copy; trying again",
+            "can't upgrade the metadata, trying again in {seconds:.0f} s: {error}",
             event="raft_takeover_failed",
+            seconds=self._retry_seconds,
             error=str(error),
         )
-        await in_thread(files.discard_copies, self._status.copy)
 
     @returns_deferred
     async def _status_of(self, node_id: str) -> Status | None:
         try:
-            return _STATUSES.decode(await self._request(node_id, _GetStatus(), _STATUS_TIMEOUT_SECONDS))
-        except _NETWORK_ERRORS:
+            status = _STATUSES.decode(await self._request(node_id, _GetStatus(), _STATUS_TIMEOUT_SECONDS))
+        except (*_NETWORK_ERRORS, msgspec.DecodeError):
             return None
+        return status if status.node_id == node_id else None
 
     def _request(self, node_id: str, request: _GetStatus | _GetChunk, seconds: float) -> Deferred[bytes]:
         return self._transport.request(node_id, MIGRATION_PREFIX + msgspec.msgpack.encode(request), seconds)

@@ -18,7 +18,6 @@ import msgspec
 from callfs.cluster.command_envelope import decode_request
 from callfs.cluster.log.file import LogFile, LogUnusable
 from callfs.config.schema import Config
-from callfs.formats import is_current
 from callfs.metadata.commands import (
     CreateDirectory,
     CreateFile,
@@ -37,7 +36,7 @@ from callfs.metadata.raft.state_files import STATE_DIRECTORY, current_state
 from callfs.metadata.records import SetRecord
 from callfs.metadata.sqlite import queries
 from callfs.metadata.sqlite.database_file import DatabaseFile
-from callfs.migrations.raft.commands import convert
+from callfs.migrations.raft.commands import current_entries
 from callfs.migrations.sqlite.salvage import can_export
 from callfs.offline.generation import name_for
 from callfs.offline.salvage.remains import Remains, is_exported
@@ -143,11 +142,9 @@ class Original:
             return
         with suppress(LogUnusable), closing(log):
             stored = log.open(secrets.token_bytes)
-            entries = [each for each in stored.saved.entries if each.index > applied]
-            if not is_current(stored.format):
-                entries = [convert(each).entry for each in entries]
-            are_harmless = [_is_harmless(each, lose) for each in entries]
-            if all(are_harmless) and stored.saved.point.index <= applied:
+            saved = stored.saved
+            are_harmless = [_is_harmless(each, lose) for each in current_entries(stored) if each.index > applied]
+            if all(are_harmless) and saved.point.index <= applied:
                 remains.doubt = doubt
 
 

@@ -115,3 +115,16 @@ def test_a_member_on_another_disk_does_not_count():
     own, second, _ = statuses(*[(1, 5)] * 3)
     assert election.can_stand(own, [second])
     assert not election.can_stand(own, [replace(second, disk_id="new")])
+
+
+def test_a_better_node_does_not_wait_for_a_candidate_that_it_cannot_vote_for():
+    first, second, own = statuses((1, 5), (1, 5), (1, 6))
+    candidate = replace(first, vote=election.Ballot(1, "n0"), can_stand=True)
+    assert isinstance(election.next_step(replace(own, can_stand=True), [candidate, second], None), Prepare)
+
+
+@pytest.mark.parametrize(("committed", "is_outdated"), [((3, 9), False), ((3, 10), True), ((4, 8), True)])
+def test_a_copy_from_before_a_return_to_the_old_version_is_not_followed(committed, is_outdated):
+    own, other = statuses((4, 20), (3, 9))
+    peers = [replace(other, chosen="copy", copy_end=(3, 10))]
+    assert election.outdated_peers(replace(own, committed=committed), peers) == ["n1"] * is_outdated

@@ -6,6 +6,7 @@ from contextlib import closing
 import msgspec
 import pytest
 
+from callfs.cluster.applier import decode_steps
 from callfs.cluster.interfaces import StateUnusable
 from callfs.cluster.log.file import LogFile
 from callfs.encryption.keys import Keyring
@@ -13,10 +14,11 @@ from callfs.locks.raft.service import LOCKS
 from callfs.locks.raft.table import LockTable
 from callfs.metadata.raft.codec import encode_command
 from callfs.metadata.raft.execute import METADATA
-from callfs.metadata.raft.state_files import StateDirectory
+from callfs.metadata.raft.state_files import StateDirectory, current_state
 from callfs.metadata.refused_changes import REFUSED_CHANGES, RefusedChanges
 from callfs.metadata.sqlite import queries
 from callfs.metadata.storage.stored import S3, stored_of
+from callfs.migrations.raft.commands import current_entries
 from callfs.migrations.raft.files import TakeoverFiles
 from callfs.migrations.raft.tail import apply_tail
 from callfs.raft.messages import Entry, EntryKind
@@ -25,7 +27,7 @@ from tests.migrations.raft.old_clusters import unpack_directories
 from tests.support.commands import Commands
 from tests.support.disk_calls import DiskCalls
 
-FORMAT_1, FORMAT_2, FORMAT_7 = 1, 5, 10
+FORMAT_1, FORMAT_2, FORMAT_3, FORMAT_7 = 1, 5, 6, 10
 """The command versions in their logs."""
 
 
@@ -89,10 +91,33 @@ def test_the_content_of_a_refused_write_is_kept_for_administrators(applied, make
 
 @pytest.mark.parametrize("version", [FORMAT_1, FORMAT_7])
 def test_a_refusal_that_the_old_version_gave_too_raises_no_alarm(applied, make, version):
-    commands = [make.create("/f", "alice"), make.create("/f", "alice"), make.remove("/missing", "alice")]
+    commands = [make.create("/f", "alice"), make.create("/f", "alice")]
     if version == FORMAT_7:
-        commands.append(make.put("/f", "bob"))
+        commands += [make.remove("/missing", "alice"), make.put("/f", "bob")]
     assert refused(applied(version, *commands)) == []
+
+
+def test_a_move_out_of_a_directory_that_is_now_hidden_is_reported(applied, make):
+    before = make.create("/d/f", "alice"), make.create("/d/own", "bob"), make.change("/d", "alice", mode=0o700)
+    (changes,) = refused(applied(FORMAT_1, *before, make.move("/d/own", "/moved", "bob")))
+    assert changes.count == 1
+
+
+@pytest.mark.parametrize(("version", "path"), [(FORMAT_3, "/own/d/f"), (FORMAT_7, "/d/f")])
+def test_a_move_counts_against_its_user_only_if_it_did_then(applied, make, version, path):
+    before = make.create("/d/f", "bob"), make.create("/own/f", "bob"), make.change("/own", "bob", mode=0o700)
+    move = fields(make.move("/d", "/own/d", "bob"))
+    move["principal"]["quota"] = {"files": 1}
+    connection = applied(version, *before, move)
+    assert refused(connection) == []
+    assert queries.get(connection, path) is not None
+
+
+def test_a_salvage_reads_an_old_log(tmp_path):
+    unpack_directories("format-7/plain", tmp_path)
+    with closing(LogFile(tmp_path / "node-1", "node-1")) as log:
+        steps = decode_steps(current_entries(log.open(secrets.token_bytes)))
+    assert any(step.request is not None for step in steps)
 
 
 def test_replication_tasks_become_goals(applied, make):
@@ -134,3 +159,12 @@ def test_a_download_that_differs_is_refused(files):
     last.append(copy, first.read(copy, 0, copy.size - 1) + b"\x01")
     with pytest.raises(StateUnusable, match="checksum"):
         last.complete(copy)
+
+
+def test_a_damaged_copy_does_not_replace_the_old_state(files, tmp_path):
+    first, _ = files
+    copy, old = first.prepare(), current_state(tmp_path / "node-1")
+    first.append(copy, b"damage")
+    with pytest.raises(StateUnusable, match="checksum"):
+        first.finish(msgspec.structs.replace(first.load_status(), copy=copy, chosen=copy.id))
+    assert current_state(tmp_path / "node-1") == old

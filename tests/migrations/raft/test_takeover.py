@@ -2,19 +2,22 @@
 
 import errno
 import secrets
+import shutil
 import sqlite3
 from contextlib import closing
 
 import pytest
 from twisted.trial.unittest import TestCase
 
-from callfs.cluster.log.file import FILE_NAME, LogUnusable
+from callfs.cluster.log.file import FILE_NAME, LogFile, LogUnusable
 from callfs.cluster.log.lost_majority import Recovery
 from callfs.errors import MetadataUnavailable, UpgradeWaiting
 from callfs.metadata.raft.state_files import current_state
 from callfs.metadata.refused_changes import REFUSED_CHANGES
 from callfs.metadata.sqlite.statements import INLINE_CONTENTS
 from callfs.offline.store_files import read_snapshot_meta
+from callfs.raft.messages import Entry, EntryKind
+from callfs.raft.types import HardState, Write
 from tests.cluster.nodes import logged, until
 from tests.migrations.raft.old_clusters import SAMPLES, equal_rows, old_cluster, rows
 from tests.support.commands import Commands
@@ -122,6 +125,37 @@ class TakeoverTests(TestCase):
         await self.third.node.stop()
         assert read_snapshot_meta(current_state(self.third.folder)).index == 0
         self.flushLoggedErrors(Crash)
+
+    async def test_a_late_node_dials_its_former_peers(self):
+        """Its address may have changed, and it has no membership until its snapshot arrives."""
+        await start([self.first, self.second])
+        await equal_rows([self.first, self.second])
+        self.third.reached = self.crash_at("finished")
+        await self.third.start()
+        await until(lambda: self.third.failures, "the crash")
+        for place in self.places:
+            await place.node.stop()
+        await self.third.start()
+        assert self.third.transport.connected() == ("node-1", "node-2")
+        self.flushLoggedErrors(Crash)
+
+    async def test_nodes_that_went_back_do_not_lose_their_changes_to_an_earlier_upgrade(self):
+        other = old_cluster(self)
+        await start([other["node-2"], other["node-3"]])
+        await equal_rows([other["node-2"], other["node-3"]])
+        await other["node-3"].node.stop()
+        with closing(LogFile(self.first.folder, "node-1")) as log:
+            saved = log.open(secrets.token_bytes).saved
+            term, index = saved.hard_state.term + 1, saved.entries[-1].index + 1
+            entries = (Entry(index, term, EntryKind.NOOP, b""),)
+            log.apply_write(Write(number=0, entries=entries, hard_state=HardState(term, None, index)))
+        shutil.rmtree(self.third.folder)
+        shutil.copytree(other["node-3"].folder, self.third.folder)
+        await start([self.third, self.first])
+        await until(lambda: self.first.failures, "the refusal")
+        assert "node-3 is from an earlier upgrade" in self.first.failures[0]
+        await self.first.node.stop()
+        assert log_version(self.first) == OLD_LOG_VERSION
 
     def crash_at(self, step, count=1):
         seen = []
