@@ -91,8 +91,6 @@ class CreateFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True
     :param content: the file's content if the blob is inline, or the checksums of all chunks if it is erasure-coded.
     :param mode: the mode of a new file, if not the default.
     :param mtime: the modification time, if not ``at``.
-    :param succeeds: the ID of a renamed file whose earlier links pass to this one, if it still exists. The
-        principal must be allowed to write it.
     :param goal: the client's pins and the node's settings, from which the policy derives the file's goal. If it is
         set, the blob must have the tolerance that the policy requires.
     :param is_guess: whether the blob was stored without looking at the policy or at an existing file. It must then
@@ -122,7 +120,6 @@ class CreateFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True
     content: bytes = b""
     mode: int | None = None
     mtime: int | None = None
-    succeeds: str | None = None
     goal: Goal | None = None
     is_guess: bool = False
     usage: Usage | None = None
@@ -133,7 +130,7 @@ class CreateFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True
     needs_space = True
 
     def locks(self) -> tuple[str, ...]:
-        return (_with_predecessor(self.path, self.succeeds),)
+        return (self.path,)
 
 
 class PutFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True, tag="put_file"):
@@ -167,7 +164,6 @@ class PutFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True, t
     content: bytes = b""
     mode: int | None = None
     mtime: int | None = None
-    succeeds: str | None = None
     goal: Goal | None = None
     is_guess: bool = False
     usage: Usage | None = None
@@ -177,7 +173,7 @@ class PutFile(Command[Written], omit_defaults=True, frozen=True, kw_only=True, t
     needs_space = True
 
     def locks(self) -> tuple[str, ...]:
-        return (_with_predecessor(self.path, self.succeeds),)
+        return (self.path,)
 
 
 class CreateDirectory(Command[Written], frozen=True, kw_only=True, tag="create_directory"):
@@ -314,7 +310,8 @@ class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="m
 
     :param overwrite_tree: replace the destination regardless of its type, including all of its descendants.
     :param directory_expected: whether the client's source path had a trailing slash.
-    :param succeeds: see :class:`CreateFile`. If the move may overwrite, the links and locks of the file
+    :param succeeds: the ID of a renamed file whose earlier links pass to this one, if it still exists. The
+        principal must be allowed to write it. If the move may overwrite, the links and locks of the file
         that it actually overwrites pass instead.
     :param destination_if_match: entity tags, one of which the overwritten file must have.
     :param destination_inside: the ID of a directory that must be an ancestor of the destination.
@@ -530,21 +527,6 @@ class IssueLink(Command[Link], frozen=True, kw_only=True, tag="issue_link"):
 
     def locks(self) -> tuple[str, ...]:
         return (self.path, _link(self.token_hash))
-
-
-class ConsumeLink(Command[Link], frozen=True, kw_only=True, tag="consume_link"):
-    """
-    Use up a link. If several of these commands target the same link, exactly one succeeds.
-
-    :raises callfs.errors.LinkNotFound: the link or its file does not exist.
-    :raises callfs.errors.LinkExpired: the link had expired at ``at``. Expiry is checked before use.
-    :raises callfs.errors.LinkUsed: the link was already used.
-    """
-
-    token_hash: bytes
-
-    def locks(self) -> tuple[str, ...]:
-        return (_link(self.token_hash),)
 
 
 class ClaimLink(Command[Link], frozen=True, kw_only=True, tag="claim_link"):

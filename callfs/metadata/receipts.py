@@ -13,7 +13,6 @@ from callfs.metadata.buckets.directories import PruneDirectory
 from callfs.metadata.buckets.multipart import AbortUpload, BeginUpload, CompleteUpload, PutPart
 from callfs.metadata.commands import (
     Command,
-    ConsumeLink,
     CreateDirectory,
     CreateFile,
     LockPath,
@@ -49,7 +48,7 @@ def bypasses_feed(command: Command[Any]) -> bool:
         return command.lock == "accounts" or any(map(_changes_webhook, command.writes))
     if getattr(command, "principal", None) is not None:
         return type(command) not in _IN_FEED and type(command) not in _TRANSIENT
-    return isinstance(command, ConsumeLink | SettleClaim | SetEncryption | MarkDraining)
+    return isinstance(command, SettleClaim | SetEncryption | MarkDraining)
 
 
 def _changes_webhook(write: SetRecord | DropRecords) -> bool:

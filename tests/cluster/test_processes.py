@@ -104,7 +104,7 @@ def recorded(node: NodeProcess) -> list[str]:
         state = msgspec.msgpack.decode((node.folder / "state").read_bytes(), type=KeptState)
         values, applied = state.values, state.meta.index
     later = [
-        msgspec.msgpack.decode(entry.data)[5].decode("latin-1")
+        msgspec.msgpack.decode(entry.data)[4].decode("latin-1")
         for entry in saved.entries
         if entry.kind is EntryKind.COMMAND and entry.index > applied
     ]

@@ -50,6 +50,11 @@ class StoreTests:
         assert await self.everything() == before
         return refusal
 
+    async def use_link(self, token_hash: bytes, **fields: Any) -> Any:
+        """A link after one whole transfer."""
+        await self.apply(claim := self.make.claim_link(token_hash, **fields))
+        return await self.apply(self.make.settle(claim))
+
     async def remove_tree(self, path: str, **fields: Any) -> int:
         """How many inodes went with a directory, when all of it is gone."""
         await self.apply(self.make.remove(path, recursive=True, **fields))

@@ -188,6 +188,6 @@ class RelocationContract(CopiesTests):
         inode, old = await self.file()
         link = await self.apply(self.make.issue_link(inode))
         await self.apply(self.make.relocate(inode, self.make.copy_of(old, S3)))
-        assert (await self.apply(self.make.consume_link(link.token_hash))).inode_id == inode.id
+        assert (await self.use_link(link.token_hash)).inode_id == inode.id
         await self.rejected(self.make.put("/f"), ContentMoved)
         await self.apply(self.make.put("/f", blob=self.make.blob(4, S3)))

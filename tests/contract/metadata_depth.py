@@ -39,7 +39,7 @@ class DepthContract(StoreTests):
         assert found.path.startswith(".../d/")
         assert found.path.endswith("/d/deepest")
         assert await self.store.get_by_blob(inode.blob.id) == found
-        await self.refused(self.make.consume_link(link.token_hash), LinkNotFound)
+        await self.refused(self.make.claim_link(link.token_hash), LinkNotFound)
         assert [path[:4] for blob, path in await self.store.list_blobs() if blob.id == inode.blob.id] == [".../"]
         copy = self.make.copy_of(inode.blob, S3Placement())
         relocated = (await self.apply(self.make.relocate(found, copy))).inode
@@ -48,7 +48,7 @@ class DepthContract(StoreTests):
         await self.apply(self.make.move(f"{bottoms[2]}/1", "/1"))
         await self.apply(self.make.move(f"{bottoms[1]}/0", "/0"))
         assert (await self.existing(f"{bottoms[0]}/deepest")).blob == copy
-        await self.apply(self.make.consume_link(link.token_hash))
+        await self.use_link(link.token_hash)
 
     async def test_a_listing_ends_where_paths_are_too_long(self) -> None:
         """The first directory whose path is too long is shown, but not what is in it; nor is it from a page on."""

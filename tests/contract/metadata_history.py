@@ -139,7 +139,8 @@ class HistoryContract(StoreTests):
         await self.keep(overwrites=True)
         first = (await self.apply(make.put("/a/d/f", **make.small(b"1")))).inode
         await self.apply_all(make.put("/a/d/f", **make.small(b"2")), make.move("/a/d/f", "/a/d/f~"))
-        saved = (await self.apply(make.put("/a/d/f", succeeds=first.id, **make.small(b"3")))).inode
+        await self.apply(make.put("/a/d/new", **make.small(b"3")))
+        saved = (await self.apply(make.move("/a/d/new", "/a/d/f", succeeds=first.id))).inode
         await self.deleted("/a/d/f~")
         await self.apply_all(make.move("/a", "/b"), make.move("/b/d", "/c/e", create_parents=True))
         await self.apply(make.move("/c/e/f", "/c/e/g", attributes=AttributeChanges(mode=0o600)))
@@ -231,13 +232,13 @@ class HistoryContract(StoreTests):
         link, before = await self.apply(self.make.issue_link(file, "bob")), await self.everything()
         item = await self.deleted("/d")
         assert await self.listed_paths() == []
-        await self.refused(self.make.consume_link(link.token_hash), LinkNotFound)
+        await self.refused(self.make.claim_link(link.token_hash), LinkNotFound)
         await self.apply(restore(self.make, item))
         _, top, *below = await self.everything()
         assert below == before[2:]
         assert (top.id, top.owner, top.mtime) == (before[1].id, "bob", before[1].mtime)
         assert top.headers.items() >= before[1].headers.items()
-        await self.apply(self.make.consume_link(link.token_hash))
+        await self.use_link(link.token_hash)
         assert await self.garbage_ids() == set()
 
     async def test_a_version_takes_the_place_of_the_content(self):
@@ -254,7 +255,7 @@ class HistoryContract(StoreTests):
         (replaced,) = await self.store.list_children(HISTORY_ID)
         assert (replaced.blob, retained_of(replaced).kind) == (new.blob, Kind.OVERWRITTEN)
         assert retained_of(replaced).expires_at == self.make.now + 1000 * SECOND
-        await self.apply(self.make.consume_link(link.token_hash))
+        await self.use_link(link.token_hash)
         assert await self.store.verify() == []
 
     async def test_the_hidden_directories_are_in_no_listing(self):

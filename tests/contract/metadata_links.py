@@ -60,7 +60,7 @@ class LinkTermsContract(StoreTests):
         assert used.terms == link.terms
         assert await self.store.get_link(link.token_hash) == used
         await self.refused(self.claim(link, "c"), LinkUsed)
-        await self.refused(self.make.consume_link(link.token_hash), LinkUsed)
+        await self.refused(self.make.claim_link(link.token_hash), LinkUsed)
 
     async def test_settled_twice(self) -> None:
         """A second time changes nothing."""

@@ -256,7 +256,8 @@ class MetadataMachine(RuleBasedStateMachine):
         if self.model.links:
             link = self.model.links[data.draw(st.sampled_from(sorted(self.model.links)))]
             fields = {"at": link.expires_at} if late else {}
-            self.both(self.make.consume_link(link.token_hash, **fields))
+            self.both(claim := self.make.claim_link(link.token_hash, **fields))
+            self.both(self.make.settle(claim))
 
     @rule(count=st.integers(1, 3))
     def drop_garbage(self, count: int) -> None:

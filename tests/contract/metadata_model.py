@@ -6,10 +6,10 @@ import msgspec
 
 from callfs import errors, paths
 from callfs.metadata.commands import (
+    ClaimLink,
     Command,
     Condemn,
     Condemned,
-    ConsumeLink,
     CreateDirectory,
     CreateFile,
     IssueLink,
@@ -20,6 +20,7 @@ from callfs.metadata.commands import (
     Relocated,
     Remove,
     Removed,
+    SettleClaim,
     Written,
 )
 from callfs.model import (
@@ -223,13 +224,19 @@ class MetadataModel:
         )
         return link
 
-    def consume_link(self, command: ConsumeLink) -> Link:
-        """The use of a link."""
+    def claim_link(self, command: ClaimLink) -> Link:
+        """The start of the use of a link, which is settled next."""
         link = self.links[command.token_hash]
         check(command.at < link.expires_at, errors.LinkExpired)
         check(link.used_at is None, errors.LinkUsed)
-        used = self.links[command.token_hash] = msgspec.structs.replace(link, used_at=command.at)
-        return used
+        return link.with_terms(msgspec.structs.replace(link.terms, claims=(command.claim,)))
+
+    def settle_claim(self, command: SettleClaim) -> Link:
+        """Its end, which changes nothing if the claim was refused."""
+        link = self.links[command.token_hash]
+        if command.at < link.expires_at and link.used_at is None:
+            link = self.links[command.token_hash] = msgspec.structs.replace(link, used_at=command.at)
+        return link
 
     def condemn(self, command: Condemn) -> Condemned:
         """Blobs that nobody names are condemned."""

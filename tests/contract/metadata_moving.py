@@ -49,7 +49,7 @@ class MovingContract(StoreTests):
         replicated = self.make.replicated_blob(LocalPlacement("node-1"), S3Placement(), LocalPlacement("node-2"))
         written = await self.apply(self.make.create("/deep/er/file", content_type=None, blob=replicated))
         links = [await self.apply(self.make.issue_link(written.inode)) for _ in range(3)]
-        await self.apply(self.make.consume_link(links[1].token_hash))
+        await self.use_link(links[1].token_hash)
         await self.apply(self.make.put("/deep/er/file"))
         await self.apply(self.make.put("/deep/er/file", blob=self.make.blob(2**40)))
         strays = tuple(self.make.blob().id for _ in range(3))
@@ -168,8 +168,8 @@ class MovingContract(StoreTests):
         records = await exported(self.store)
         for record in records:
             if isinstance(record, LinkRecord) and record.link.used_at is None:
-                await self.apply(self.make.consume_link(record.link.token_hash))
-                await self.refused(self.make.consume_link(record.link.token_hash), LinkUsed)
+                await self.use_link(record.link.token_hash)
+                await self.refused(self.make.claim_link(record.link.token_hash), LinkUsed)
         await self.apply(self.make.move("/deep", "/moved"))
         await self.remove_tree("/moved")
         assert list(await self.store.verify()) == []
@@ -178,7 +178,7 @@ class MovingContract(StoreTests):
         """A link that came in used is forgotten like one that was used here."""
         written = await self.apply(self.make.create("/f"))
         link = await self.apply(self.make.issue_link(written.inode, expires_at=self.make.now + 1000 * HOUR))
-        await self.apply(self.make.consume_link(link.token_hash))
+        await self.use_link(link.token_hash)
         target = await self.open_store()
         import_id = await self.begin(target)
         await self.bring_in(target, import_id, await exported(self.store))

@@ -8,7 +8,7 @@ from tests.support.commands import HOUR
 
 
 class LinkContract(StoreTests):
-    """``IssueLink``, ``ConsumeLink``, ``PurgeLinks``."""
+    """``IssueLink``, ``ClaimLink``, ``PurgeLinks``."""
 
     async def test_a_link_is_stored_as_issued(self) -> None:
         """Anybody may issue a link for any file; it comes back with everything it has."""
@@ -38,24 +38,23 @@ class LinkContract(StoreTests):
     async def test_a_link_works_once(self) -> None:
         """The first use succeeds, the second is told that it was used."""
         link = await self.apply(self.make.issue_link((await self.apply(self.make.create("/f"))).inode))
-        command = self.make.consume_link(link.token_hash)
-        used = await self.apply(command)
-        assert used.used_at == command.at
+        used = await self.use_link(link.token_hash)
+        assert used.used_at == self.make.now
         assert await self.store.get_link(link.token_hash) == used
-        await self.refused(self.make.consume_link(link.token_hash), LinkUsed)
+        await self.refused(self.make.claim_link(link.token_hash), LinkUsed)
         assert await self.store.get_link(link.token_hash) == used
 
     async def test_an_expired_link(self) -> None:
         """At the instant of its expiry a link is over, used or not."""
         link = await self.apply(self.make.issue_link((await self.apply(self.make.create("/f"))).inode))
-        await self.refused(self.make.consume_link(link.token_hash, at=link.expires_at), LinkExpired)
-        await self.apply(self.make.consume_link(link.token_hash, at=link.expires_at - 1))
-        await self.refused(self.make.consume_link(link.token_hash, at=link.expires_at), LinkExpired)
+        await self.refused(self.make.claim_link(link.token_hash, at=link.expires_at), LinkExpired)
+        await self.use_link(link.token_hash, at=link.expires_at - 1)
+        await self.refused(self.make.claim_link(link.token_hash, at=link.expires_at), LinkExpired)
 
     async def test_an_unknown_link(self) -> None:
         """A hash that nobody stored is not found."""
         assert await self.store.get_link(b"x" * 32) is None
-        await self.refused(self.make.consume_link(b"x" * 32), LinkNotFound)
+        await self.refused(self.make.claim_link(b"x" * 32), LinkNotFound)
 
     async def test_a_link_follows_its_file(self) -> None:
         """It follows a move and new content, and ends with the file, also when another takes the path."""
@@ -66,14 +65,14 @@ class LinkContract(StoreTests):
         assert await self.store.get_link(link.token_hash) == link
         await self.apply(self.make.remove("/b/f"))
         await self.apply(self.make.create("/b/f"))
-        await self.refused(self.make.consume_link(link.token_hash), LinkNotFound)
+        await self.refused(self.make.claim_link(link.token_hash), LinkNotFound)
 
     async def test_old_links_are_forgotten(self) -> None:
         """Expired and long used links go, at most so many at once; others stay."""
         inode = (await self.apply(self.make.create("/f"))).inode
         links = [await self.apply(self.make.issue_link(inode)) for _ in range(6)]
         for link in links[:3]:
-            await self.apply(self.make.consume_link(link.token_hash))
+            await self.use_link(link.token_hash)
         used_before = self.make.now
         expired_before = links[4].expires_at
         purge = PurgeLinks(

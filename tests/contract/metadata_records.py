@@ -310,20 +310,25 @@ class LockAndWriteContract(RecordTests):
         move = self.make.move("/moved/e/f", "/d/f", create_parents=True, destination_inside=inside)
         await self.refused(move, Conflict)
 
+    async def saved_as(self, path, predecessor):
+        await self.apply(self.make.put("/saved"))
+        return (await self.apply(self.make.move("/saved", path, succeeds=predecessor.id))).inode
+
     async def test_a_successor_gets_links_and_locks(self):
         make = self.make
         old, new = [written.inode for written in await self.apply_all(make.put("/f"), make.put("/f.tmp"))]
         link = await self.apply(make.issue_link(old))
         own = await self.locked("/f")
-        await self.refused(make.put("/stolen", principal=BOB, succeeds=old.id), PermissionDenied)
+        await self.apply(make.put("/bobs", principal=BOB))
+        await self.refused(make.move("/bobs", "/stolen", principal=BOB, succeeds=old.id), PermissionDenied)
         await self.apply(make.move("/f.tmp", "/f", overwrite=True, succeeds=old.id, **own))
         assert (await self.store.get_link(link.token_hash)).inode_id == new.id
         await self.refused(make.put("/f"), ResourceLocked)
         await self.apply(make.move("/f", "/f~", **own))
-        third = (await self.apply(make.put("/f", succeeds=new.id))).inode
+        third = await self.saved_as("/f", new)
         await self.apply(make.remove("/f~"))
         assert (await self.store.get_link(link.token_hash)).inode_id == third.id
-        await self.apply(make.put("/g", succeeds=new.id))
+        await self.saved_as("/g", new)
         assert await self.store.verify() == []
 
     async def test_concurrent_saves_keep_the_links(self):
@@ -340,5 +345,5 @@ class LockAndWriteContract(RecordTests):
         await self.apply(make.put("/f"))
         backup = (await self.apply(make.move("/f", "/f.old"))).inode
         link = await self.apply(make.issue_link(backup))
-        await self.apply(make.put("/f", succeeds=backup.id))
+        await self.saved_as("/f", backup)
         assert (await self.store.get_link(link.token_hash)).inode_id == backup.id

@@ -308,7 +308,7 @@ class TreeRemovalContract(StoreTests):
         assert await self.store.get("/a/b/f") is None
         assert await self.store.get_by_id(inode.id) is None
         assert await self.listed_paths() == []
-        await self.refused(self.make.consume_link(link.token_hash), LinkNotFound)
+        await self.refused(self.make.claim_link(link.token_hash), LinkNotFound)
         await self.refused(self.make.relocate(inode, self.make.copy_of(inode.blob, S3Placement())), FileNotFound)
         assert await self.store.verify() == []
         await self.apply(self.make.create("/a/b/f"))

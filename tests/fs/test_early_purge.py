@@ -18,7 +18,7 @@ from callfs.jobs.purge.quota_purge import QuotaPurge
 from callfs.jobs.purge.space_requests import Resource
 from callfs.jobs.purge.store_purge import StoreSpace, StoreTools
 from callfs.jobs.redundancy.rebalancing import excess_bytes
-from callfs.metadata.commands import AbandonBlobs, ConsumeLink, SetDirectory, WriteRecords
+from callfs.metadata.commands import AbandonBlobs, SetDirectory, SettleClaim, WriteRecords
 from callfs.metadata.feed import CHANGES
 from callfs.metadata.history.policy import HistoryPolicy
 from callfs.metadata.storage.topology import NodeReport, Topology
@@ -166,7 +166,7 @@ class TestStore(PurgeCase):
     async def test_link_commands_are_repeated(self):
         results = iter([fail(InsufficientStorage("full")), succeed("link")])
         apply = self.requests.retrying(lambda command: next(results))
-        assert await apply(ConsumeLink(at=0, token_hash=b"x")) == "link"
+        assert await apply(SettleClaim(at=0, token_hash=b"x", claim_id="1", used=True)) == "link"
 
 
 class TestWithoutHistory(PostgresBinding, EngineCase):

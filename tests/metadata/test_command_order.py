@@ -29,7 +29,7 @@ def test_what_is_about_other_things_passes_by() -> None:
     """Files in one folder don't meet, nor do names of which one merely begins like the other."""
     assert not meet(make.create("/d/a"), make.create("/d/b"))
     assert not meet(make.create("/d/a"), make.remove("/d/ab"))
-    assert not meet(make.consume_link(b"a"), make.consume_link(b"b"))
+    assert not meet(make.claim_link(b"a"), make.claim_link(b"b"))
 
 
 def test_what_is_about_the_same_thing_meets() -> None:
@@ -38,7 +38,7 @@ def test_what_is_about_the_same_thing_meets() -> None:
     assert meet(make.create("/d/a/b"), make.remove("/d"))
     assert meet(make.move("/x", "/d"), make.create("/d/a"))
     assert meet(make.move("/d", "/x"), make.create("/d/a"))
-    assert meet(make.consume_link(b"a"), make.consume_link(b"a"))
+    assert meet(make.claim_link(b"a"), make.claim_link(b"a"))
 
 
 def test_turns_come_in_order() -> None:

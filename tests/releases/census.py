@@ -52,7 +52,6 @@ from tests.support.archives import unpack
 ABSENT = {
     "These need a node, a store or a backup of an earlier release.": [
         "attribute renamed-from",
-        "command consume_link",
         "command record_link_privacy",
         "field Seen.at",
     ],

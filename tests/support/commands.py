@@ -8,7 +8,7 @@ from callfs import paths
 from callfs.ids import new_blob_id, new_content_id, new_inode_id
 from callfs.metadata.commands import (
     AttributeChanges,
-    ConsumeLink,
+    ClaimLink,
     CreateDirectory,
     CreateFile,
     IssueLink,
@@ -16,11 +16,13 @@ from callfs.metadata.commands import (
     PutFile,
     Relocate,
     Remove,
+    SettleClaim,
 )
 from callfs.model import (
     INLINE,
     BlobPlacement,
     BlobRef,
+    Claim,
     ErasurePlacement,
     Inode,
     LocalPlacement,
@@ -176,6 +178,13 @@ class Commands:
         }
         return IssueLink(**(values | fields))
 
-    def consume_link(self, token_hash: bytes, **fields: Any) -> ConsumeLink:
-        """The use of a link."""
-        return ConsumeLink(**({"at": self.tick(), "token_hash": token_hash} | fields))
+    def claim_link(self, token_hash: bytes, **fields: Any) -> ClaimLink:
+        """The start of a transfer through a link."""
+        at = self.tick()
+        return ClaimLink(
+            **({"at": at, "token_hash": token_hash, "claim": Claim(str(at), "node-1", 2**62)} | fields)
+        )
+
+    def settle(self, claim: ClaimLink) -> SettleClaim:
+        """The successful end of that transfer."""
+        return SettleClaim(at=claim.at, token_hash=claim.token_hash, claim_id=claim.claim.id, used=True)

@@ -29,7 +29,6 @@ from callfs.errors import HistoryProtected, InsufficientStorage, ServiceUnavaila
 from callfs.metadata.commands import (
     ClaimLink,
     Command,
-    ConsumeLink,
     Move,
     Purge,
     Remove,
@@ -251,7 +250,7 @@ def _may_use_reserve(command: Command[Any]) -> bool:
 
 def _is_upkeep(command: Command[Any]) -> bool:
     """Return whether a command may be part of freeing space, and must therefore not wait for it."""
-    if isinstance(command, ConsumeLink | ClaimLink | SettleClaim | RevokeLink):
+    if isinstance(command, ClaimLink | SettleClaim | RevokeLink):
         return False
     if isinstance(command, Purge):
         return command.principal is None

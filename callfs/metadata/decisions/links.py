@@ -14,8 +14,8 @@ from callfs.errors import (
     PermissionDenied,
     ResourceLocked,
 )
-from callfs.metadata.commands import ClaimLink, ConsumeLink, IssueLink, RecordLinkPrivacy, RevokeLink, SettleClaim
-from callfs.metadata.decisions.effects import AddLink, ChangeLink, Decision, RemoveLink, UseLink
+from callfs.metadata.commands import ClaimLink, IssueLink, RecordLinkPrivacy, RevokeLink, SettleClaim
+from callfs.metadata.decisions.effects import AddLink, ChangeLink, Decision, RemoveLink
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.link_uses import count_bytes, count_use, is_overbooked
 from callfs.metadata.decisions.tree.lookup import existing_entry
@@ -46,20 +46,6 @@ def issue_link(command: IssueLink, facts: Facts) -> Decision:
         more=command.more,
     )
     return Decision(link, (AddLink(link),))
-
-
-def consume_link(command: ConsumeLink, facts: Facts) -> Decision:
-    """Decide :class:`callfs.metadata.commands.ConsumeLink`."""
-    link = facts.link(command.token_hash)
-    inode = None if link is None else facts.inode(link.inode_id)
-    if link is None or inode is None or not paths.is_reachable(inode.path):
-        raise LinkNotFound("no such link, or its file no longer exists")
-    if command.at >= link.expires_at:
-        raise LinkExpired("the link has expired")
-    if link.used_at is not None:
-        raise LinkUsed("the link has been used")
-    used = msgspec.structs.replace(link, used_at=command.at)
-    return Decision(used, (UseLink(link.token_hash, command.at),))
 
 
 _NOT_FOUND = "no such link, or its target no longer exists"

@@ -18,7 +18,6 @@ from callfs.metadata.commands import (
     ClearImport,
     Command,
     Condemn,
-    ConsumeLink,
     CreateDirectory,
     CreateFile,
     DropGarbage,
@@ -63,7 +62,6 @@ from callfs.metadata.decisions.imports import begin_import, finish_import, impor
 from callfs.metadata.decisions.instances import forget_instance, mark_draining, register_instance
 from callfs.metadata.decisions.links import (
     claim_link,
-    consume_link,
     issue_link,
     record_link_privacy,
     revoke_link,
@@ -131,7 +129,6 @@ _UNINDEXED: _Decisions = {
     UnlockPath: unlock_path,
     NoteCopy: note_copy,
     IssueLink: issue_link,
-    ConsumeLink: consume_link,
     ClaimLink: claim_link,
     SettleClaim: settle_claim,
     RevokeLink: revoke_link,

@@ -7,7 +7,6 @@ from callfs.metadata.commands import (
     BeginImport,
     ClaimLink,
     Command,
-    ConsumeLink,
     CreateFile,
     FinishImport,
     ForgetInstance,
@@ -171,7 +170,7 @@ def initial_queries(command: Command[object]) -> tuple[FactQuery, ...]:
             return ("inode", packed_id(command.inode_id)), condemned_query(new_blob_ids(command))
         case ForgetInstance():
             return (usage_query(command.instance_id),)
-        case ConsumeLink() | ClaimLink() | SettleClaim() | RevokeLink() | RecordLinkPrivacy():
+        case ClaimLink() | SettleClaim() | RevokeLink() | RecordLinkPrivacy():
             return (("link", command.token_hash),)
         case RegisterInstance():
             return ("import",), ("instance", command.instance_id), ("chain", paths.ROOT)

@@ -14,10 +14,12 @@ from callfs.cluster.command_envelope import Request, encode_request
 from callfs.cluster.log.file import StoredLog
 from callfs.errors import CallFSError, ContentMoved, FileAlreadyExists, FileNotFound, PreconditionFailed
 from callfs.formats import is_current
+from callfs.metadata.commands import Command, SettleClaim
 from callfs.metadata.decisions.tree.quotas import NEEDED_ACCOUNTS
 from callfs.metadata.raft.execute import METADATA
 from callfs.migrations.exports import QueuedTask
-from callfs.migrations.stores.replication_queue import DamagedShards, ReplicationTask
+from callfs.migrations.stores.replication_queue import DamagedShards, ReplicationTask, commands_for
+from callfs.model import Claim
 from callfs.raft.messages import Entry, EntryKind
 
 _MODES = 2
@@ -27,6 +29,7 @@ _MOVERS_CHARGED = 7
 _TODAYS_RULES = 10
 """The lowest command version under which every command was accepted or refused as it is today."""
 
+_END_OF_TIME = 2**62
 _DROPPED = frozenset(("activate", "postpone_replication", "queue_repair"))
 """The commands that no longer exist; see :mod:`callfs.migrations.stores.replication_queue`."""
 
@@ -48,13 +51,14 @@ class Converted(NamedTuple):
     An entry in the current format.
 
     :param version: the command version of the old entry.
-    :param tasks: the replication tasks that its command queued, each with the ID of its file. That is ``None`` for
-        the file in the command's result.
+    :param after: the commands that complete its work, if it succeeds. They can wait until the end of the log.
+    :param task: the replication task for the file in its result.
     """
 
     entry: Entry
     version: int = 0
-    tasks: Sequence[tuple[str | None, ReplicationTask]] = ()
+    after: Sequence[Command[Any]] = ()
+    task: ReplicationTask | None = None
 
 
 def convert(entry: Entry) -> Converted:
@@ -66,17 +70,39 @@ def convert(entry: Entry) -> Converted:
     if entry.kind is not EntryKind.COMMAND:
         return Converted(entry)
     old = _REQUESTS.decode(entry.data)
-    data, tasks = old.command, []
+    data, after, task = old.command, [], None
     if old.client and data.startswith(METADATA):
         command = msgspec.msgpack.decode(data.removeprefix(METADATA), type=dict[str, Any])
-        tasks = _take_tasks(command)
+        task = msgspec.convert(command.pop("replicate", None), ReplicationTask | None)
+        after = _convert_command(command, old.version)
         if command.get("command") in _DROPPED:
-            return Converted(Entry(entry.index, entry.term, EntryKind.NOOP, b""), tasks=tasks)
-        if old.version < _MOVERS_CHARGED and command.get("command") in ("move", "restore"):
-            command["principal"].pop("quota", None)
+            return Converted(Entry(entry.index, entry.term, EntryKind.NOOP, b""), old.version, after)
         data = METADATA + msgspec.msgpack.encode(command)
     request = encode_request(Request(old.client, old.sequence, old.lowest, old.at, data))
-    return Converted(Entry(entry.index, entry.term, entry.kind, request), old.version, tasks)
+    return Converted(Entry(entry.index, entry.term, entry.kind, request), old.version, after, task)
+
+
+def _convert_command(command: dict[str, Any], version: int) -> list[Command[Any]]:
+    """Convert the fields of a command in place, and return the commands that complete its work."""
+    match command:
+        case {"command": "create_file" | "put_file"}:
+            if command.pop("succeeds", None) is not None:  # an editor's save, which now fills a vacancy
+                command.setdefault("save_began", command["at"])
+        case {"command": "move" | "restore"} if version < _MOVERS_CHARGED:
+            command["principal"].pop("quota", None)
+        case {"command": "consume_link", "at": at, "token_hash": token_hash}:
+            claim = Claim(f"consumed-{at}", "", _END_OF_TIME)
+            command |= {"command": "claim_link", "claim": claim}
+            return [SettleClaim(at=at, token_hash=token_hash, claim_id=claim.id, used=True)]
+        case {"command": "queue_repair", "inode_id": inode_id, "damaged": damaged}:
+            return [*commands_for(inode_id, ReplicationTask(DamagedShards(tuple(damaged))))]
+        case {"command": "import_records", "records": records}:
+            command["records"] = [each for each in records if each["record"] != "replication"]
+            queued = [
+                msgspec.convert(each, QueuedTask).replication for each in records if each["record"] == "replication"
+            ]
+            return [each for entry in queued for each in commands_for(entry.inode_id, entry.order)]
+    return []
 
 
 def current_entries(stored: StoredLog) -> Sequence[Entry]:
@@ -91,16 +117,3 @@ def may_have_been_accepted(version: int, error: CallFSError) -> bool:
         return version < _MODES
     follows_from_tree = isinstance(error, ContentMoved | FileAlreadyExists | PreconditionFailed)
     return version < _TODAYS_RULES and not follows_from_tree and NEEDED_ACCOUNTS not in error.details
-
-
-def _take_tasks(command: dict[str, Any]) -> list[tuple[str | None, ReplicationTask]]:
-    """Remove the replication tasks from a command, and return them."""
-    match command:
-        case {"command": "queue_repair", "inode_id": inode_id, "damaged": damaged}:
-            return [(inode_id, ReplicationTask(DamagedShards(tuple(damaged))))]
-        case {"command": "import_records", "records": records}:
-            command["records"] = [each for each in records if each["record"] != "replication"]
-            queued = [msgspec.convert(each, QueuedTask) for each in records if each["record"] == "replication"]
-            return [(each.replication.inode_id, each.replication.order) for each in queued]
-    task = command.pop("replicate", None)
-    return [] if task is None else [(None, msgspec.convert(task, ReplicationTask))]

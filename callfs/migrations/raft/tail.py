@@ -2,7 +2,7 @@
 
 import sqlite3
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Any, NamedTuple
 
 from twisted.logger import Logger
@@ -10,7 +10,7 @@ from twisted.logger import Logger
 from callfs import paths
 from callfs.cluster.applier import UnsupportedEntry, decode_steps
 from callfs.cluster.interfaces import Outcome, SnapshotMeta, StateUnusable, Step
-from callfs.errors import CallFSError
+from callfs.errors import CallFSError, LinkNotFound
 from callfs.ids import TokenBytes, new_inode_id
 from callfs.metadata.commands import Command, CreateDirectory, CreateFile, PutFile, WriteRecords
 from callfs.metadata.raft.codec import decode_command, decode_outcome
@@ -75,8 +75,9 @@ def apply_tail(
     with closing(state.writer(_BUSY_SECONDS)) as connection:
         connection.execute("BEGIN IMMEDIATE")
         transaction = Transaction(connection)
-        for command in _replacements_for_tasks(results):
-            transaction.apply(command)
+        for command in _remaining_work(results):
+            with suppress(LinkNotFound):  # a later entry has removed it
+                transaction.apply(command)
         transaction.flush()
         if refusals := _new_refusals(results):
             _report(connection, refusals, f"/refused-in-upgrade-{writer.meta.index}", token_bytes)
@@ -90,17 +91,18 @@ def _result(converted: Converted, step: Step, outcome: Outcome) -> _Result:
         return _Result(converted)
     command = decode_command(request.command.removeprefix(METADATA))
     if not isinstance(outcome, bytes):
-        return _Result(converted._replace(tasks=()))  # its session had expired, under any rules
+        return _Result(Converted(converted.entry))  # its session had expired, under any rules
     try:
         return _Result(converted, command, decode_outcome(command, outcome))
     except CallFSError as error:
         return _Result(converted, command, error=error)
 
 
-def _replacements_for_tasks(results: Sequence[_Result]) -> Iterator[Command[Any]]:
-    for result in results:
-        for inode_id, task in result.converted.tasks if result.error is None else ():
-            yield from commands_for(inode_id or result.value.inode.id, task)
+def _remaining_work(results: Sequence[_Result]) -> Iterator[Command[Any]]:
+    for converted, _, value, error in results:
+        if error is None:
+            yield from converted.after
+            yield from () if converted.task is None else commands_for(value.inode.id, converted.task)
 
 
 def _new_refusals(results: Sequence[_Result]) -> list[_Refusal]:

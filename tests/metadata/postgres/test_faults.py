@@ -182,7 +182,10 @@ class LostAnswerTests(Harried, TestCase):
         inode = (await self.store.apply(self.make.create("/f"))).inode
         link = await self.store.apply(self.make.issue_link(inode))
         self.proxy.fate = Fate.UNANSWERED
-        assert (await self.far.apply(self.make.consume_link(link.token_hash))).used_at is not None
+        claim = self.make.claim_link(link.token_hash)
+        assert (await self.far.apply(claim)).terms.claims == (claim.claim,)
+        self.proxy.fate = Fate.UNANSWERED
+        assert (await self.far.apply(self.make.settle(claim))).used_at is not None
         self.proxy.fate = Fate.UNANSWERED
         assert (await self.far.apply(self.make.move("/f", "/g"))).inode.path == "/g"
         self.proxy.fate = Fate.UNANSWERED

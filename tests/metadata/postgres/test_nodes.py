@@ -79,7 +79,7 @@ class NodesTests(PostgresBinding, TestCase):
         """A link works once, on any node."""
         inode = (await self.nodes[0].apply(self.make.create("/f"))).inode
         link = await self.nodes[0].apply(self.make.issue_link(inode))
-        outcomes = await self.outcomes([self.make.consume_link(link.token_hash) for _ in range(60)])
+        outcomes = await self.outcomes([self.make.claim_link(link.token_hash) for _ in range(60)])
         assert sum(isinstance(each, LinkUsed) for each in outcomes) == 59
         await self.sound()
 

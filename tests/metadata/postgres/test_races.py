@@ -172,11 +172,12 @@ class RaceTests(PostgresBinding, TestCase):
                 old = (await self.other.apply(self.make.create("/old"))).inode
                 link = await self.other.apply(self.make.issue_link(old))
                 await self.other.apply(self.make.move("/old", "/old~"))
-                pair = [self.make.consume_link(link.token_hash), self.make.put("/new", succeeds=old.id)]
+                await self.other.apply(self.make.put("/saved"))
+                pair = [self.make.claim_link(link.token_hash), self.make.move("/saved", "/new", succeeds=old.id)]
                 outcomes = await self.race(*(pair if used_first else reversed(pair)))
                 assert not any(isinstance(each, CallFSError) for each in outcomes)
                 assert (await self.other.get_link(link.token_hash)).inode_id == (await self.other.get("/new")).id
-                assert type(await outcome(self.other.apply(self.make.consume_link(link.token_hash)))) is LinkUsed
+                assert type(await outcome(self.other.apply(self.make.claim_link(link.token_hash)))) is LinkUsed
 
     async def test_two_assert_that_the_other_record_is_absent(self) -> None:
         """Only one is applied, although they have different locks."""
@@ -309,10 +310,10 @@ class RaceTests(PostgresBinding, TestCase):
             inode = await self.other.get("/t/f")
             assert inode is not None
             link = await self.other.apply(self.make.issue_link(inode))
-            use = self.make.consume_link(link.token_hash)
+            use = self.make.claim_link(link.token_hash)
             removed, used = await self.race(self.make.remove("/t", recursive=True), use)
             assert isinstance(removed, Removed)
-            again = await outcome(self.other.apply(self.make.consume_link(link.token_hash)))
+            again = await outcome(self.other.apply(self.make.claim_link(link.token_hash)))
             assert not isinstance(used, CallFSError) or type(used) is LinkNotFound
             assert type(again) is LinkNotFound
 

@@ -31,7 +31,6 @@ _TABLES = (
     "links",
     "garbage",
     "condemned",
-    "replications",
     "instances",
     "records",
     "store",
@@ -140,7 +139,7 @@ class Chance:
 
     def _issue_link(self) -> Command[Any]:
         if self._tokens and self._random.random() < 0.4:
-            return self._make.consume_link(self._random.choice(self._tokens))
+            return self._make.claim_link(self._random.choice(self._tokens))
         if not self._inodes:
             return self._put()
         command = self._make.issue_link(self._random.choice(self._inodes))

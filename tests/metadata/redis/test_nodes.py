@@ -33,7 +33,7 @@ class NodesTests(RedisBinding, StoreTests, TestCase):
     async def test_one_of_fifty_uses_a_link(self) -> None:
         """Of 50 uses of one link on two nodes exactly one succeeds."""
         link = await self.apply(self.make.issue_link((await self.apply(self.make.create("/f"))).inode))
-        results = await self.outcomes(*(self.make.consume_link(link.token_hash) for _ in range(50)))
+        results = await self.outcomes(*(self.make.claim_link(link.token_hash) for _ in range(50)))
         assert sum(isinstance(result, LinkUsed) for result in results) == 49
 
     async def test_every_put_counts_once(self) -> None:

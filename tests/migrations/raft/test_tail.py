@@ -5,6 +5,7 @@ from contextlib import closing
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from callfs.cluster.applier import decode_steps
 from callfs.cluster.interfaces import StateUnusable
@@ -12,6 +13,7 @@ from callfs.cluster.log.file import LogFile
 from callfs.encryption.keys import Keyring
 from callfs.locks.raft.service import LOCKS
 from callfs.locks.raft.table import LockTable
+from callfs.metadata.commands import RevokeLink
 from callfs.metadata.raft.codec import encode_command
 from callfs.metadata.raft.execute import METADATA
 from callfs.metadata.raft.state_files import StateDirectory, current_state
@@ -21,6 +23,7 @@ from callfs.metadata.storage.stored import S3, stored_of
 from callfs.migrations.raft.commands import current_entries
 from callfs.migrations.raft.files import TakeoverFiles
 from callfs.migrations.raft.tail import apply_tail
+from callfs.model import ROOT_INODE
 from callfs.raft.messages import Entry, EntryKind
 from callfs.sharing import Intent, is_private
 from tests.migrations.raft.old_clusters import unpack_directories
@@ -105,12 +108,36 @@ def test_a_move_out_of_a_directory_that_is_now_hidden_is_reported(applied, make)
 
 @pytest.mark.parametrize(("version", "path"), [(FORMAT_3, "/own/d/f"), (FORMAT_7, "/d/f")])
 def test_a_move_counts_against_its_user_only_if_it_did_then(applied, make, version, path):
-    before = make.create("/d/f", "bob"), make.create("/own/f", "bob"), make.change("/own", "bob", mode=0o700)
+    before = (
+        make.create("/d/own", "bob"),
+        make.create("/d/f", "alice"),
+        make.make_directory("/own", "bob", mode=0o700),
+    )
     move = fields(make.move("/d", "/own/d", "bob"))
     move["principal"]["quota"] = {"files": 1}
     connection = applied(version, *before, move)
     assert refused(connection) == []
     assert queries.get(connection, path) is not None
+
+
+def test_a_link_that_was_used_stays_used(applied, make):
+    file = make.create("/f")
+    used, revoked = (make.issue_link(replace(ROOT_INODE, id=file.inode_id, path="/f")) for _ in range(2))
+    uses = [
+        {"command": "consume_link", "at": make.tick(), "token_hash": each.token_hash} for each in (used, revoked)
+    ]
+    revocation = RevokeLink(at=make.tick(), principal=revoked.principal, token_hash=revoked.token_hash)
+    connection = applied(FORMAT_1, file, used, revoked, *uses, uses[0] | {"at": make.tick()}, revocation)
+    link = queries.get_link(connection, used.token_hash)
+    assert (link.used_at, link.terms.claims) == (uses[0]["at"], ())
+    assert queries.get_link(connection, revoked.token_hash) is None
+
+
+def test_a_save_of_an_editor_is_applied(applied, make):
+    old = make.create("/f", mode=0o600)
+    new = fields(make.put("/f", mode=0o600), succeeds=old.inode_id)
+    connection = applied(FORMAT_3, old, make.move("/f", "/f~"), new)
+    assert (queries.get(connection, "/f").id, queries.get(connection, "/f").mode) == (new["inode_id"], 0o600)
 
 
 def test_a_salvage_reads_an_old_log(tmp_path):

@@ -23,7 +23,7 @@ from callfs.metadata.decisions.history.tracking import track_privacy
 from callfs.metadata.decisions.history.versions import check_has_lock, with_new_version
 from callfs.metadata.decisions.namespace.readers import Predecessor, Readers, Relation, decide_readers
 from callfs.metadata.decisions.namespace.saves import Arrival, fill_vacancy
-from callfs.metadata.decisions.namespace.succession import Succession, succeed, succeed_renamed
+from callfs.metadata.decisions.namespace.succession import Succession, succeed
 from callfs.metadata.decisions.placement.goals import with_written_goal
 from callfs.metadata.decisions.placement.index import reindex
 from callfs.metadata.decisions.tree import changes
@@ -254,12 +254,11 @@ def _new_file(command: CreateFile | PutFile, lookup: PathLookup, facts: Facts) -
     inode = admit_write(command, inode, None, lookup.ancestors, facts)
     inode = with_written_goal(command, inode, None, lookup.ancestors)
     inode, versioned = _versioned(command, inode, lookup, facts)
-    inode, links = _succeeding(command, inode, lookup, facts)
     inode = _with_requested_acl(command, inode, lookup)
     return _creation(
         command,
         inode,
-        (*effects, AddInode(inode, command.content), *links, *inheriting, *versioned),
+        (*effects, AddInode(inode, command.content), *inheriting, *versioned),
         lookup,
         facts,
     )
@@ -298,20 +297,11 @@ def _replace_content(command: PutFile, old: Inode, old_blob: BlobRef, lookup: Pa
     if rule.overwrites or outlives_replacement(lookup.ancestors, old):
         heir, retaining = retain_content(facts, command.at, actor, (*lookup.ancestors, old), rule, command.inode_id)
     replaced = ReplaceBlob(inode.id, old_blob, command.blob, retention, command.content, heir)
-    inode, links = _succeeding(command, inode, lookup, facts)
     inode = _with_requested_acl(command, inode, lookup)
     before, after = (old, lookup.ancestors), (inode, lookup.ancestors)
     appends = changes.record(facts, ChangeKind.WRITE, command.at, command.principal.user, before, after)
-    effects = (ChangeInode(inode), replaced, *links, *reindex(old, inode), *appends, *retaining)
+    effects = (ChangeInode(inode), replaced, *reindex(old, inode), *appends, *retaining)
     return Decision(Written(inode, created=False), (*effects, *versioned))
-
-
-def _succeeding(
-    command: CreateFile | PutFile, inode: Inode, lookup: PathLookup, facts: Facts
-) -> tuple[Inode, Sequence[Effect]]:
-    if command.succeeds is None:
-        return inode, ()
-    return succeed_renamed(facts, command.at, command.principal, command.succeeds, (*lookup.ancestors, inode))
 
 
 def _with_requested_acl(command: _Write, inode: Inode, lookup: PathLookup) -> Inode:
