@@ -114,6 +114,27 @@ COMMANDS_THAT_BUILD_A_NODE = (
     "callfs.cli.exporting.services",
 )
 
+NAMES_A_VERSION = re.compile(
+    r"""
+    (?<!SQLite\ )(?<!text\ )\b[Ff]ormats?[ _]\d | \bFORMAT_\d | \b[Rr]ules\ version
+    | (?<![\d.])0\.[1-9]\d*\.\d+(?!\.?\d)
+    | \b(older|old|earlier|previous)\ (CallFS|releases?)\b | \bolder\ (nodes?|servers?|clients?)\b
+    | \b[Rr]olling\ upgrade | \b[Mm]ixed\ cluster
+    """,
+    re.VERBOSE,
+)
+"""A numbered format, a release, or a provision for an older program."""
+CHECK_THE_FORMAT = {
+    "they open stored data, and pass it to a migration if it is not current": (
+        "cluster.log.file",
+        "cluster.node",
+        "metadata.export.reader",
+        "metadata.postgres.opening",
+    ),
+    "they refuse a peer of another format": ("cluster.transport.handshake", "web.credentials"),
+}
+"""The modules outside ``callfs.migrations`` that may call the version check, by reason."""
+
 GUARD_NAME = re.compile(r"(may|is|has|check)_\w+|now|earliest|lower_bound|credential_clock|held_from")
 """The names of the functions that a component asks before it deletes, accepts or expires something."""
 NOT_GUARDS = (":is_urgent", ":is_wanted")
@@ -324,6 +345,35 @@ def test_no_method_is_reassigned() -> None:
     pattern = re.compile(rf"method-assign|\.(?<!self\.)(?:{'|'.join(methods)}) = ")
     found = {(module, text) for module, path in MODULES.items() for text in pattern.findall(path.read_text())}
     assert not found
+
+
+def test_only_the_migrations_name_a_format_or_a_release() -> None:
+    """All other code knows one version: its own."""
+    sources = [path for suffix in ("py", "sql", "lua", "js", "html") for path in PACKAGE.rglob(f"*.{suffix}")]
+    found = [
+        f"{path.relative_to(ROOT)}: {line.strip()}"
+        for path in sources
+        if not {"migrations", "vendor"} & set(path.relative_to(PACKAGE).parts) and path != PACKAGE / "formats.py"
+        for line in path.read_text().splitlines()
+        if NAMES_A_VERSION.search(line) and not line.startswith("__version__")
+    ]
+    assert found == []
+    for text in ("until format 3", "Feature.FORMAT_5", "as in 0.6.0.", "for older nodes", "rules version 4"):
+        assert NAMES_A_VERSION.search(text)
+
+
+def test_formats_are_compared_only_where_data_or_peers_enter() -> None:
+    """``callfs.formats`` has the one version check, and ``FORMAT`` is otherwise only written."""
+    sources = {
+        module.removeprefix("callfs."): path.read_text()
+        for module, path in MODULES.items()
+        if "callfs.formats" in own_imports(module) and not module.startswith("callfs.migrations")
+    }
+    checking = {module for module, text in sources.items() if re.search(r"\b(is_current|check_format)\(", text)}
+    assert checking == {module for modules in CHECK_THE_FORMAT.values() for module in modules}
+    assert not [
+        module for module, text in sources.items() if re.search(r"[<>]=? (formats\.)?FORMAT\b|FORMAT [<>]", text)
+    ]
 
 
 def test_an_error_is_not_taken_for_a_missing_file() -> None:

@@ -290,7 +290,10 @@ _S3_REFUSES: dict[str, Options] = {
     "an object gets the time of its upload": MTIME,
     "the policy of its directory places an object": PLACEMENT,
 }
-_S3_IGNORES = _OWNCLOUD | {"S3 clients hold no locks, so a locked file refuses the write": LOCK_TOKENS}
+_S3_IGNORES: dict[str, Options] = {
+    **_OWNCLOUD,
+    "S3 clients hold no locks, so a locked file refuses the write": LOCK_TOKENS,
+}
 S3_OBJECT = WriteOptions(
     honors=DIGESTS + LENGTH, native=ETAGS + DATE + MD5 + TYPE + STORED, refuses=_S3_REFUSES, ignores=_S3_IGNORES
 )

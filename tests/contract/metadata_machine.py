@@ -243,7 +243,7 @@ class MetadataMachine(RuleBasedStateMachine):
         """Overwrite an existing file, which random paths rarely do. Then sometimes change its owner."""
         file = data.draw(st.sampled_from(self.files()))
         place = S3Placement() if file.blob.shards else file.blob.placement
-        self.both(self.make.put(file.path, principal=principal, **self.content(6, place, None)))
+        self.both(self.make.put(file.path, principal=principal, **self.content(6, place)))
         if owner is not None:
             changes = AttributeChanges(owner=owner)
             self.both(self.make.move(file.path, file.path, principal=principal, attributes=changes))

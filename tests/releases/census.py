@@ -54,6 +54,7 @@ ABSENT = {
         "attribute renamed-from",
         "command record_link_privacy",
         "field Seen.at",
+        "record job/refused/*",
     ],
     "These have no content that a later process reads.": [
         "file root/adopt",

@@ -32,14 +32,20 @@ CONVERTED = {
         "raft.membership.Member is stored as an array, and its fields have other positions",
         "raft.membership.Member.version is gone",
         "command activate is gone",
+        "command consume_link is gone",
         "command postpone_replication is gone",
         "command queue_repair is gone",
         "metadata.buckets.multipart.CompleteUpload.replicate is gone",
+        "metadata.buckets.multipart.CompleteUpload.succeeds is gone",
         "metadata.buckets.multipart.PutPart.replicate is gone",
+        "metadata.buckets.multipart.PutPart.succeeds is gone",
         "metadata.commands.CreateFile.replicate is gone",
+        "metadata.commands.CreateFile.succeeds is gone",
         "metadata.commands.PutFile.replicate is gone",
+        "metadata.commands.PutFile.succeeds is gone",
         "metadata.commands.Relocate.replicate is gone",
         "metadata.decisions.history.unfinished.KeepUnfinished.replicate is gone",
+        "metadata.decisions.history.unfinished.KeepUnfinished.succeeds is gone",
     ],
     "exports": [
         "metadata.export_format.ReplicationRecord has another tag",
@@ -47,11 +53,10 @@ CONVERTED = {
         "metadata.export_format.ReplicationRecord.replication is gone",
         "row replication is gone",
     ],
-    "stores.changes": ["record job/level is gone"],
+    "stores.changes": ["record job/level is gone", "record replacing/* is gone"],
     None: [
         "metadata.interfaces.StoreStatistics.repairs is gone",
         "metadata.interfaces.StoreStatistics.replications is gone",
-        "record replacing/* is gone",
     ],
 }
 """

@@ -85,8 +85,8 @@ def convert(entry: Entry) -> Converted:
 def _convert_command(command: dict[str, Any], version: int) -> list[Command[Any]]:
     """Convert the fields of a command in place, and return the commands that complete its work."""
     match command:
-        case {"command": "create_file" | "put_file"}:
-            if command.pop("succeeds", None) is not None:  # an editor's save, which now fills a vacancy
+        case {"blob": _, "succeeds": _}:  # a write in an editor's save, which now fills a vacancy
+            if command.pop("succeeds") is not None:
                 command.setdefault("save_began", command["at"])
         case {"command": "move" | "restore"} if version < _MOVERS_CHARGED:
             command["principal"].pop("quota", None)

@@ -205,7 +205,7 @@ class TakeoverFiles:
 
 def first_status(node_id: str, disk_id: str, saved: PersistedState) -> Status:
     """Return the status of a node that has only its old log."""
-    ends = [(each.term, each.index) for each in (saved.point, *saved.entries)]
+    ends = [(saved.point.term, saved.point.index), *((each.term, each.index) for each in saved.entries)]
     committed = ends[max(saved.hard_state.commit, saved.applied) - saved.point.index]
     return Status(node_id, disk_id, ends[-1], load_membership_history(saved).current, committed)
 

@@ -9,7 +9,7 @@ from callfs.metadata.decisions.effects import ChangeInode, Effect
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.placement.index import reindex
 from callfs.metadata.decisions.table import DECISIONS
-from callfs.metadata.records import DropRecords, SetRecord, key_range
+from callfs.metadata.records import DropRecords, SetRecord, key_range, prefix_range
 from callfs.metadata.upgrade_progress import UpgradeProgress
 from callfs.migrations.stores.data_steps import Conversion
 from callfs.migrations.stores.replication_queue import commands_for, stored_task
@@ -20,6 +20,8 @@ Change = Callable[[Facts], tuple[Effect, ...]]
 
 _FEATURE_LEVEL = "job/level"
 """The record in which the nodes of formats 5 to 7 noted the features that all of them supported."""
+_REPLACEMENTS = "replacing/"
+"""The records in which the nodes of formats 3 and 4 noted the unfinished uploads of SFTP."""
 
 
 def changes(root: Inode, queue: Sequence[tuple[str, str]]) -> Iterator[Change]:
@@ -35,7 +37,7 @@ def changes(root: Inode, queue: Sequence[tuple[str, str]]) -> Iterator[Change]:
         for command in commands_for(inode_id, stored_task(target)):
             yield partial(_decide, command)
         progress.report(done, len(queue), "pending replicas")
-    yield lambda _facts: (DropRecords(*key_range(_FEATURE_LEVEL)),)
+    yield lambda _facts: (DropRecords(*key_range(_FEATURE_LEVEL)), DropRecords(*prefix_range(_REPLACEMENTS)))
 
 
 def _convert(conversion: Conversion, inode_id: str, facts: Facts) -> tuple[Effect, ...]:

@@ -37,7 +37,7 @@ _TABLES = (
     "raft_clients",
 )
 _NAMES = ("a", "b", "c")
-_SEEDS = range(6)
+_SEEDS = range(12)
 _SOUND_SEEDS = range(100, 106)
 _COMMANDS = 240
 

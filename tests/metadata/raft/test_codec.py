@@ -22,7 +22,7 @@ from callfs.metadata.raft.codec import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "5823776e9b5153801c01e8d3215225bfa001fb344b728feee51c651d16f74eb4"
+WIRE_FORMAT = "130c10ae3b8b90258d3de1f361757bc143eb2052687dae5c4a47719981df19a1"
 """
 Of all kinds and their fields. A change needs a new format, and perhaps a conversion in
 ``callfs/migrations/raft/commands.py``; see "Change the format" in ``docs/extending.rst``. Then update this digest.
