@@ -425,10 +425,7 @@ class NodeService(Service):
         def report() -> NodeReport:
             usage = None if node.disk is None else node.disk.watch.usage
             free, used, reclaimable = (None, 0, 0) if usage is None else usage
-            state = free, used, node.scrubber.is_checked, node.reconciler.failing_count, reclaimable
-            if self._config.raft_metadata:
-                return NodeReport(*state)
-            return NodeReport(*state, level=10)
+            return NodeReport(free, used, node.scrubber.is_checked, node.reconciler.failing_count, reclaimable)
 
         if node.disk is not None:
             node.disk.presence.expected = identity

@@ -106,7 +106,8 @@ def test_raft_on_three_machines(new_machine):
     for machine in (third, first, second):
         machine.run("kill -- -$!")
         machine.wait_for('test -z "$(ss -Hltn sport = 8443)" -a ! -e /proc/$!')
-        machine.run(block("upgrade", "cluster status"))
+        machine.run(block("upgrade", "apt-get install"))
+        machine.run("callfs cluster status")
 
     # Node-3 loses its Raft log, and joins again.
     third.run("systemctl stop callfs; rm -r /var/lib/callfs/raft")

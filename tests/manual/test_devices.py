@@ -179,7 +179,11 @@ def test_released_script_syncs_and_is_migrated_without_transfers(machine, laptop
     laptop.edit({"both": "alice"})
     laptop.edit_on_server({"both": "bobby"})
 
-    *preparation, sync = block("upgrade", "sync-files").splitlines()
+    preparation = [
+        "~/sync-files",
+        'rclone reveal -- "$(rclone config dump | jq -r .callfs.pass)" | callfs login https://files.example.org',
+    ]
+    sync = "callfs sync --two-way ~/Files :/family --exclude '/gifts/**'"
     machine.run("export XDG_CONFIG_HOME=~/.laptop RCLONE_CONFIG=~/.config/rclone/rclone.conf")
     machine.run("\n".join(preparation))
     files = UNTOUCHED | {"there": "other", "both": "alice", "both.conflict1": "bobby"}

@@ -164,30 +164,23 @@ def test_backup(server):
     assert files() == contents
 
 
-def test_upgrade_and_rollback(machine):
-    """The files of a released version survive the upgrade, and a downgrade can return to the earlier export."""
+def test_upgrade_and_change_of_the_installation(machine):
+    """The files of a released version survive the upgrade."""
     unpack(RELEASED / "sqlite.tar.xz", machine.path("/var/lib/callfs"))
     machine.configure({"instance_discovery": {"instance_id": "node-1"}})
     machine.configure({"backend": {"localfs_root_path": "/var/lib/callfs/root"}})
     machine.run("chown -R callfs: /var/lib/callfs; mkdir /opt/callfs")
     machine.run("mv /lib/systemd/system/callfs.service /etc/systemd/system")
-    # The old version is represented by the export that it wrote.
-    machine.write("/usr/local/bin/callfs", f'#!/bin/bash\ncp {RELEASED}/export.jsonl "${{@: -1}}"\n')
-    machine.run("chmod +x /usr/local/bin/callfs")
 
     def sizes():
         listed = machine.client().directory("/", recursive="true", limit=1000).json()["items"]
         return {entry["path"]: entry["size"] for entry in listed if entry["type"] == "file"}
 
-    export, install, remove_unit = blocks("upgrade", section="Upgrade a node")
-    for each in (export, remove_unit, install):
-        machine.run(each)
+    machine.write("/usr/local/bin/callfs", "#!/bin/false\n")
+    machine.run(block("upgrade", "old-units"))
+    machine.run(block("upgrade", "apt-get install"))
     upgraded = sizes()
     assert len(upgraded) > 5
-    machine.client().stored("/later")
-    machine.run(block("upgrade", "mkdir", section="Downgrade"))
-    machine.run(block("upgrade", "metadata import").replace("latest.jsonl", "before.jsonl"))
-    assert sizes() == upgraded
     largest = max(upgraded, key=upgraded.get)
     assert len(machine.client().content(largest)) == upgraded[largest]
 

@@ -58,7 +58,7 @@ def test_policies(new_machine):
         machine.run("systemctl start callfs")
     for path, content in FILES.items():
         third.client().stored(path, content)
-    for each in (*blocks("policies", "callfs policy"), block("early-releases", "callfs policy")):
+    for each in (*blocks("policies", "callfs policy"), "callfs policy set / --survive 1"):
         assert "FIELD" in first.run(each)
     assert first.run(block("monitoring", "redundancy scrub")).count("scrubbing") == 3
     assert "TO MOVE" in first.run(block("operate", "callfs rebalance"))

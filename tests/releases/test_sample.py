@@ -57,6 +57,7 @@ CONVERTED = {
     None: [
         "metadata.interfaces.StoreStatistics.repairs is gone",
         "metadata.interfaces.StoreStatistics.replications is gone",
+        "metadata.storage.topology.NodeReport.level is gone",
     ],
 }
 """

@@ -426,7 +426,7 @@ class Plan:
         keys = self._answers.keys
         is_active = encryption.is_active(self._before.config, on_disks=keys is not None)
         if keys is not None and not is_active:
-            text = "Enable encryption; from then on, the service needs the key file and cannot be downgraded"
+            text = "Enable encryption; from then on, the service needs the key file"
             yield Step(text, partial(encryption.enable, self.config, keys[1]))
         elif not (is_active and encryption.has_plaintext(self._before.config)):
             return

@@ -73,8 +73,6 @@ class NodeReport(msgspec.Struct, frozen=True):
         may be a replaced or restored disk that lacks some of its blobs.
     :param failing_repairs: the number of files whose last repair by this node failed.
     :param reclaimable_bytes: the part of the used space that a purge of the ordinary history would free.
-    :param level: the highest command version that the node supports; see :mod:`callfs.metadata.server_store`. A
-        Raft node omits it, because the membership has that version.
     """
 
     free_bytes: int | None = None
@@ -82,7 +80,6 @@ class NodeReport(msgspec.Struct, frozen=True):
     is_checked: bool = True
     failing_repairs: int = 0
     reclaimable_bytes: int = 0
-    level: int | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def available_bytes(self) -> int | None:
