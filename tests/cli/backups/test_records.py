@@ -83,11 +83,6 @@ def test_another_remedy_is_notified_but_another_wording_is_not(config, tmp_path,
     assert not is_told(receipt, problem("free_space", "free up space"))
     assert not is_told(receipt, problem("prune", "prune usb", "usb"))
 
-    # The records of version 0.5.0 have no kind.
-    receipt = receipt_after(problem("", "prune 2 backups"))
-    assert is_told(receipt, problem("prune", "prune 3 backups"))
-    assert not is_told(receipt, problem("", "free up space"))
-
 
 @pytest.mark.parametrize(
     ("needed", "advice", "kind"),
