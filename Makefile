@@ -132,7 +132,6 @@ servers:
 	  sshfs davfs2:mount.davfs vim tini zsh fish man-db:man pebble systemd:systemd-analyze
 	@etc/dev/require-promtool
 	@etc/dev/require-client-python $(VENV) || echo "The tests of the light wheel will fail without it." >&2
-	@etc/dev/require-rclone $(VENV) || echo "The tests of the former bisync recipe will fail without it." >&2
 	@etc/dev/require-restic $(VENV) || echo "Some tests of off-site backups will fail without it." >&2
 
 .PHONY: programs traces
