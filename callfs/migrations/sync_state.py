@@ -45,14 +45,13 @@ def _update_columns(database: sqlite3.Connection, tables: set[str]) -> None:
             if column not in present:
                 database.execute(f"ALTER TABLE {table} ADD COLUMN {column}")
             database.execute(f"UPDATE {table} SET {column} = 0 WHERE {column} IS NULL")
-    if "base" in tables:  # only 0.6.0 recognized a renamed directory by its inode
-        database.execute("ALTER TABLE base DROP COLUMN inode")
 
 
 def _identify_files(database: sqlite3.Connection) -> None:
     """Identify the files that 0.6.0 has scanned, so that a rename since then needs no transfer."""
     rows = database.execute(
-        "SELECT key, digest, inode, mtime FROM local JOIN base USING (key, digest, identity) WHERE identity = 0"
+        "SELECT key, digest, local.inode, mtime FROM local JOIN base USING (key, digest, identity) "
+        "WHERE identity = 0"
     ).fetchall()
     for path, digest, inode, mtime in rows:
         if is_file(digest):

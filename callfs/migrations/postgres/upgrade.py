@@ -55,12 +55,15 @@ _NODE_SESSIONS = """SELECT FROM pg_stat_activity
     AND (backend_start IS NULL OR backend_start < now() - interval '1 second'
         AND (state = 'disabled' OR query ~ 'callfs_|inodes|FROM store|^COMMIT|^ROLLBACK'))"""
 
+_MAY_UPGRADE = """SELECT has_schema_privilege(current_schema(), 'CREATE') AND pg_has_role(relowner, 'USAGE')
+    FROM pg_class WHERE oid = 'callfs_migrations'::regclass"""
+
 # Older versions read the store's ID before its format, and in their health check.
-_REFUSAL = """CREATE FUNCTION callfs_upgraded() RETURNS text LANGUAGE plpgsql AS $$ BEGIN
+_REFUSAL = """CREATE OR REPLACE FUNCTION callfs_upgraded() RETURNS text LANGUAGE plpgsql AS $$ BEGIN
         RAISE object_not_in_prerequisite_state
             USING MESSAGE = 'this store was written by a newer CallFS: reinstall that version';
     END $$;
-    CREATE VIEW callfs_store AS SELECT callfs_upgraded() AS id"""
+    CREATE OR REPLACE VIEW callfs_store AS SELECT callfs_upgraded() AS id"""
 
 
 def script(number: int) -> str:
@@ -91,7 +94,11 @@ def upgrade(connection: Connection, version: int, takeover: Takeover) -> None:
     Upgrade the store. From format 3 on, the work does not depend on the number of files.
 
     :raises callfs.errors.UpgradeWaiting: older nodes may be running. Nothing was changed.
+    :raises psycopg.errors.InsufficientPrivilege: the role may not alter the tables.
     """
+    # The operator must learn this while the older nodes still serve.
+    if not connection.execute(_MAY_UPGRADE).fetchall()[0][0]:
+        raise psycopg.errors.InsufficientPrivilege
     query = f"SELECT id, root_id, api_endpoint, last_seen_at FROM {_table('instances', version)}"
     nodes = [instance_from_row(row) for row in connection.execute(query).fetchall()]
     takeover.check(nodes, _is_in_use(connection, version))

@@ -13,9 +13,11 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import TestCase
 
-from callfs.errors import MetadataUnavailable
+from callfs.errors import MetadataUnavailable, UpgradeWaiting
+from callfs.metadata.interfaces import StoreUnusable
 from callfs.metadata.postgres.store import PostgresStore
 from callfs.migrations.postgres.upgrade import script
+from callfs.migrations.stores.takeover import Takeover
 from tests.metadata.postgres.binding import PostgresBinding
 from tests.support.stored import FORMAT_2, load_postgres
 from tests.support.waiting import eventually
@@ -188,6 +190,25 @@ class UpgradeTests(PostgresBinding, TestCase):
                 await self.postgres_store(dsn, op_timeout_seconds=0.5).open()
             old.execute("COMMIT; SELECT FROM callfs_inodes")
         await self.opened(dsn)
+
+    async def test_a_role_that_does_not_own_the_tables(self):
+        """It is refused at once, so the operator does not stop the old nodes in vain."""
+        server = self.server()
+        dsn = load_postgres(server, FORMAT_2.with_name("format-7") / "plain")
+        server.execute("CREATE ROLE guest LOGIN PASSWORD 'guest-password'")
+        self.addCleanup(server.execute, "DROP OWNED BY guest; DROP ROLE guest")
+        with server.connect(dsn) as old:
+            (schema,) = old.execute("SELECT current_schema()").fetchone()
+            old.execute(f"GRANT ALL ON SCHEMA {schema} TO guest")
+            old.execute(f"GRANT ALL ON ALL TABLES IN SCHEMA {schema} TO guest")
+        as_guest = psycopg.conninfo.make_conninfo(dsn, user="guest", password="guest-password")
+
+        def wait(*args):
+            raise UpgradeWaiting("waiting for node-2", ["node-2"])
+
+        self.patch(Takeover, "check", wait)
+        with pytest.raises(StoreUnusable, match="does not own them"):
+            await self.postgres_store(as_guest).open()
 
     async def test_a_link_that_an_old_daemon_uses(self) -> None:
         """Such a command comes to the tables in another order than the upgrade, which begins again after it."""
