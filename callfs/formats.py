@@ -28,4 +28,7 @@ def check_format(number: int, what: str, error: type[Exception], may_upgrade: bo
             f"{FORMAT}; reinstall the newer version"
         )
     if number < FORMAT and not may_upgrade:
-        raise error(f"{what} has an older format: start the daemon once to upgrade it")
+        raise error(
+            f"{what} has an older format: start the daemon once to upgrade it, which in a cluster waits for the "
+            "other nodes. If you have no backup yet, make one with the previous version first"
+        )

@@ -35,7 +35,9 @@ def fetch_report(client: Client) -> dict[str, Any]:
 def upgrade_step(error: CallFSError) -> str | None:
     """Return the next step if a node gave no report because it waits for the upgrade of others."""
     nodes = error.details.get("waiting_for") if isinstance(error, ApiError) else None
-    return f"upgrade CallFS on {', '.join(nodes)}; this node then starts by itself" if nodes else None
+    if not nodes:
+        return None
+    return f"upgrade CallFS on {', '.join(nodes)}; this node starts by itself once enough of them are upgraded"
 
 
 def unreachable_report(reason: str, next_step: str) -> dict[str, Any]:

@@ -33,6 +33,11 @@ class UpgradeProgress:
             )
 
 
+def log_upgraded() -> None:
+    """Log that a store's upgrade is durable."""
+    _log.info("upgraded the metadata; earlier versions can no longer open it", event="metadata_upgraded")
+
+
 def log_missing_index(name: str, reason: str) -> None:
     """Warn that an optional index could not be added."""
     _log.warn(

@@ -186,7 +186,7 @@ def test_the_other_commands_read_mixed_content(mixed, copy, tmp_path):
     assert "FINDING encryption" not in command(copy, "doctor").stdout
     assert "names, owners and digests are in the clear" in succeeds(copy, "metadata", "export", "all.jsonl").stderr
     export = (copy.folder / "all.jsonl").read_bytes()
-    assert json.loads(export.partition(b"\n")[0])["version"] == 6
+    assert json.loads(export.partition(b"\n")[0])["version"] == 8
     for key in "012":
         assert (base64.b64encode(mixed.files[f"/secret-name/{key}/inline"]) in export) == (key == "0")
     for file in copy.folder.glob("callfs.sqlite3*"):

@@ -145,6 +145,7 @@ def test_stopped_nodes_are_not_awaited(old_cluster):
     assert second.terminate() == 0
     assert upgrade(first).wait_ready()
     assert "upgrade_waiting" not in first.log_text()
+    assert "metadata_upgraded" in first.log_text()
     assert first.client().content("/small") == b"content"
 
 

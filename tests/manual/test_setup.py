@@ -146,7 +146,8 @@ def test_a_failure_or_an_interruption_leaves_a_working_node(node):
 
 def test_an_existing_server_keeps_what_it_has(node):
     node.run('echo "$KEY" | callfs login "$BASE"; callfs policy set / --keep 90d --no-overwrites')
-    elsewhere = {"default": {"url": "https://elsewhere.example.org", "key": "another", "ca_file": None}}
+    login = {"url": "https://elsewhere.example.org", "key": "another", "ca_file": None, "address": None}
+    elsewhere = {"default": login}
     node.write(".config/callfs/servers.json", json.dumps(elsewhere))
     node.run("useradd --create-home ann")
     text = "\ufeff" + node.read(CONFIG) + "limits: {auth_failures: 20}  # by hand\n"
@@ -158,7 +159,7 @@ def test_an_existing_server_keeps_what_it_has(node):
 
     after = node.path(CONFIG).read_bytes().decode()
     assert after.count("\n") == after.count("\r\n")
-    assert [each for each in text.splitlines() if each not in after.splitlines()] == [
+    assert [each for each in text[1:].splitlines() if each not in after.splitlines()] == [
         '  listen_addr: "127.0.0.1:8443"',
         "limits: {auth_failures: 20}  # by hand",
     ]

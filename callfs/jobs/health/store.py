@@ -159,8 +159,8 @@ def check_heartbeat(node: Instance, now: int) -> Finding | None:
 def unreachable(node: Instance, text: str) -> Finding:
     """Return the finding for a node that could not be checked."""
     step = (
-        f"start it or, if it is permanently gone, run callfs node drain {node.id} --forget; with Raft, run "
-        "callfs cluster remove first"
+        "start it, and upgrade it if the other nodes were upgraded. If it is permanently gone, run "
+        f"callfs node drain {node.id} --forget; with Raft, run callfs cluster remove first"
     )
     variant = ""
     if node.root_id is None:

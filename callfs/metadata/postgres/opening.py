@@ -14,6 +14,7 @@ from callfs.metadata.interfaces import StoreUnusable, WrongStore
 from callfs.metadata.postgres import indexes
 from callfs.metadata.postgres.connection import Connection
 from callfs.metadata.postgres.queries import is_empty
+from callfs.metadata.upgrade_progress import log_upgraded
 from callfs.migrations.postgres.upgrade import explain_to_older_versions, identity_of, upgrade, version_of
 from callfs.migrations.stores.takeover import Takeover
 
@@ -142,6 +143,8 @@ def _create_or_upgrade(
                     _create(connection, token_bytes)
                 elif not is_current(version):
                     upgrade(connection, version, takeover)
+            if version and not is_current(version):
+                log_upgraded()
             return
         except psycopg.errors.DeadlockDetected:
             # Commands access the tables in any order. The rollback lets the other one finish, so retry.

@@ -20,7 +20,7 @@ from callfs.metadata.redis.apply import CommandExecutor
 from callfs.metadata.redis.lua import assemble
 from callfs.metadata.redis.queries import RedisQueries
 from callfs.metadata.redis.records import decode_reply, instance_from
-from callfs.metadata.upgrade_progress import UpgradeProgress
+from callfs.metadata.upgrade_progress import UpgradeProgress, log_upgraded
 from callfs.migrations.redis import paths_to_tree
 from callfs.migrations.redis.paths_to_tree import BATCH_SIZE, RunStep
 from callfs.migrations.stores.changes import Change, changes
@@ -120,6 +120,7 @@ async def upgrade(pool: RedisPool, key: str, old: OldStore, takeover: Takeover, 
             # Either another node has finished, or a server that was killed has reverted to an earlier step.
             if error.code != "FOREIGN":
                 raise
+    log_upgraded()
 
 
 async def _is_in_use(pool: RedisPool) -> bool:

@@ -15,6 +15,7 @@ from callfs.formats import FORMAT, check_format
 from callfs.metadata.interfaces import StoreUnusable
 from callfs.metadata.sql.rows import unpack_id
 from callfs.metadata.sqlite.transaction import Transaction
+from callfs.metadata.upgrade_progress import log_upgraded
 from callfs.migrations.sqlite import paths_to_tree
 from callfs.migrations.stores.changes import changes
 from callfs.runtime.durable_files import sync_path
@@ -65,11 +66,13 @@ def upgrade(path: Path, connect: Callable[[], sqlite3.Connection], schema: str, 
             _convert(connection)
             failpoint("metadata.upgrading")
             connection.execute("COMMIT")
+            log_upgraded()
             return
         # Remove the write-ahead log, which SQLite would otherwise apply to the upgraded file.
         if connection.execute("PRAGMA journal_mode = DELETE").fetchall()[0][0] != "delete":
             raise StoreUnusable(f"the database {path} is in use by another process: stop it and start again")
     _replace(path, schema, failpoint)
+    log_upgraded()
 
 
 def _replace(path: Path, schema: str, failpoint: Failpoint) -> None:
