@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from callfs.formats import FORMAT, FORMAT_HEADER
 from callfs.runtime.transfer_memory import FEW_TRANSFERS
 from callfs.sftp.session_memory import MAX_WINDOW_BYTES, MIN_WINDOW_BYTES
 from callfs.telemetry.tracing import REQUEST_ID_HEADER, USER_HEADER
@@ -85,6 +86,7 @@ def assert_resumable_uploads_do_not_wait(node, alice, content):
             "Authorization": f"Bearer {node.internal_secret}",
             USER_HEADER: "alice",
             REQUEST_ID_HEADER: "0" * 16,
+            FORMAT_HEADER: str(FORMAT),
         }
         relayed = tus.add(peer, f"/v1/internal/uploads/{url.rpartition('/')[2]}", 1, content, headers)
         assert relayed.status == 204, relayed.body

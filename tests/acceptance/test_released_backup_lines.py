@@ -1,6 +1,7 @@
 """Two copies of a store continue a release's lines of backups; see ``tests/releases/backup_lines.py``."""
 
 import json
+from contextlib import closing
 
 import pytest
 
@@ -30,6 +31,13 @@ def node_in(directory):
     return Daemon(directory, {"auth": saved["auth"]})
 
 
+def upgraded_node_in(directory):
+    with closing(node_in(directory)) as node:
+        node.start()
+        assert node.terminate() == 0
+    return node
+
+
 def back_up(node, backups, *options):
     return json.loads(callfs("backup", "--json", "-c", str(node.config_path), *options, str(backups)).stdout)
 
@@ -38,9 +46,8 @@ def test_the_owner_and_the_diverged_copy_keep_their_roles(released, offsite):
     """A restore takes the owner's files, although the other copy has made the newest backup."""
     backups = released / "backups"
     for name, is_diverged in (("original", False), ("restored", True)):
-        result = back_up(
-            node_in(released / name), released / f"backups-of-{name}" if offsite else backups, "--keep=9", *offsite
-        )
+        node = upgraded_node_in(released / name)
+        result = back_up(node, released / f"backups-of-{name}" if offsite else backups, "--keep=9", *offsite)
         assert (result["diverged"], result["ok"]) == (is_diverged, not is_diverged), result
     run("restore", "--to", released / "files", *offsite, released / "downloads" if offsite else backups)
     assert {each.name: each.read_text() for each in (released / "files").iterdir()} == {
@@ -66,5 +73,5 @@ def test_the_status_reports_what_the_backups_have_found(released):
 
 def test_a_backup_after_damage_reads_all_content(released):
     """Otherwise it would link to the damaged blob."""
-    run("backup", "--keep=1", released / "damaged", "-c", node_in(released / "restored").config_path)
+    run("backup", "--keep=1", released / "damaged", "-c", upgraded_node_in(released / "restored").config_path)
     assert "intact" in run("backup", "--verify", released / "damaged")

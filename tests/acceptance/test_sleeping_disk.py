@@ -150,7 +150,7 @@ def test_an_idle_node_writes_nothing_and_is_known_to_run(disk, start):
         assert datetime.fromisoformat(each["last_seen_at"]).timestamp() >= since // 10**6 + 1
 
     an_hour_ago = Instance(listed["instance_id"], "root", node.origin, since - 3600 * 10**6)
-    assert not check_node(load(node.config_path, {}, node.folder).config, an_hour_ago, True, False).is_problem
+    assert not check_node(load(node.config_path, {}, node.folder).config, an_hour_ago, True).is_problem
 
 
 def test_an_idle_node_keeps_its_directory(disk, start, tmp_path):

@@ -12,7 +12,7 @@ def test_the_advice_for_an_untrusted_certificate_ends_the_finding(start_daemon):
     def check(url):
         # An idle node writes no heartbeats.
         idle = Instance("node-1", "root", url, last_seen_at=0)
-        return check_node(load(node.config_path, {}, node.folder).config, idle, False, False)
+        return check_node(load(node.config_path, {}, node.folder).config, idle, False)
 
     node = start_daemon(secure=True)
     assert "backend.internal_proxy_ca_file" in check(node.origin).line

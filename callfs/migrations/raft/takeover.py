@@ -110,9 +110,7 @@ class Takeover:
             return MetadataUnavailable(_FAILED)
         if self._awaited:
             names = ", ".join(self._awaited)
-            text = (
-                f"this node serves once most nodes are upgraded and running; it waits for {names}"
-            )
+            text = f"this node serves once most nodes are upgraded and running; it waits for {names}"
             return UpgradeWaiting(text, self._awaited)
         return MetadataUnavailable(_UPGRADING)
 
