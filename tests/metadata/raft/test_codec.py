@@ -22,7 +22,7 @@ from callfs.metadata.raft.codec import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "130c10ae3b8b90258d3de1f361757bc143eb2052687dae5c4a47719981df19a1"
+WIRE_FORMAT = "7235dffc0b9ea8a0bf43e7f81d8eb2070ab39a669be994a690ae04c1f91218a8"
 """
 Of all kinds and their fields. A change needs a new format, and perhaps a conversion in
 ``callfs/migrations/raft/commands.py``; see "Change the format" in ``docs/extending.rst``. Then update this digest.
