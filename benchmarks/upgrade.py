@@ -1,31 +1,33 @@
 """Measures how long a three-node cluster of the last release takes to serve again after an upgrade."""
 
+import os
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+from benchmarks.clients import UnexpectedResponse
 from benchmarks.figures import Figure, Scale
 from benchmarks.raft_cluster import DEFAULT_SETTINGS
-from benchmarks.wrk import LoadGenerator
 from tests.acceptance.conftest import ROOMY_LIMITS
 from tests.support.cluster import Cluster, metadata_server
-from tests.support.daemon import Daemon
+from tests.support.daemon import Daemon, callfs
 from tests.support.raftcluster import RaftCluster
 from tests.support.releases import PREVIOUS_RELEASE, extract_release
 from tests.support.waiting import eventually
 
-_LOAD_SECONDS = 5
+_IMPORT_SECONDS = 900
 _PATIENCE_SECONDS = 120
 
 
 def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Compare a start of all nodes with the new version to one with the old, until a write succeeds."""
-    code = extract_release(directory)
+    code, files = extract_release(directory), scale.directory_entries
+    _write_files(source := directory / "source", files)
     for kind in ("raft", "postgres"):
         with ExitStack() as stack:
             cluster = _old_cluster(kind, directory / kind, code, stack)
-            files = _fill(cluster.nodes[0], scale.directory_entries)
+            _import(cluster.nodes[0], source)
             restart = _seconds_to_serve(cluster)
             for node in cluster.nodes:
                 del node.environment["PYTHONPATH"]
@@ -51,12 +53,18 @@ def _old_cluster(kind: str, directory: Path, code: Path, stack: ExitStack) -> Cl
     return cluster
 
 
-def _fill(node: Daemon, wanted: int) -> int:
-    """Write at least this many files of 1 KiB, and return their number."""
-    load, files = LoadGenerator(node), 0
-    while files < wanted:
-        files += round(load.put(_LOAD_SECONDS).rate * _LOAD_SECONDS)
-    return files
+def _write_files(directory: Path, count: int) -> None:
+    for number in range(count):
+        path = directory / str(number // 1000) / str(number)
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(os.urandom(1024))
+
+
+def _import(node: Daemon, source: Path) -> None:
+    arguments = ("import", "-c", str(node.config_path), str(source), "/files")
+    done = callfs(*arguments, environment=node.environment, timeout_seconds=_IMPORT_SECONDS, fresh=True)
+    if done.returncode:
+        raise UnexpectedResponse(done.stderr)
 
 
 def _seconds_to_serve(cluster: Cluster) -> float:

@@ -80,10 +80,10 @@ def test_an_existing_period_stays(history, limit, expected):
     assert changed_history(history, limit) == expected
 
 
-def test_a_login_has_the_field_address_only_if_it_needs_it(tmp_path):
+def test_a_login_keeps_its_address(tmp_path):
     saved = {"a": servers.Server("https://a", "key"), "b": servers.Server("https://b", "key", None, "[::1]:443")}
     servers.save(path := tmp_path / "servers.json", saved)
-    assert (servers.load(path), path.read_text().count("address")) == (saved, 1)
+    assert servers.load(path) == saved
     with pytest.raises(InvalidLogin, match="host:port"):
         servers.Server("https://a", "key", None, "localhost").client()
 

@@ -87,7 +87,7 @@ def test_an_older_build_of_the_installed_version_is_refused(tmp_path, monkeypatc
     with pytest.raises(CommandFailed, match=r"old of .*:20 UTC, but .* new of .*:21 UTC .* --allow-older-build"):
         warnings("new", "old")
     assert "replaces the newer build new" in warnings("new", "old", allowed=True)
-    with pytest.raises(CommandFailed, match="For a downgrade"):
+    with pytest.raises(CommandFailed, match="To go back"):
         warnings("new", "old", "0.6.9", allowed=True)
     assert "installed: not recorded" in warnings("unstamped", "old")
     assert "this one: not recorded" in warnings("new", "unstamped")
