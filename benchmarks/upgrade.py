@@ -7,6 +7,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from benchmarks.clients import UnexpectedResponse
+from benchmarks.datasets import import_export_file, write_export
 from benchmarks.figures import Figure, Scale
 from benchmarks.raft_cluster import DEFAULT_SETTINGS
 from tests.acceptance.conftest import ROOMY_LIMITS
@@ -16,6 +17,7 @@ from tests.support.raftcluster import RaftCluster
 from tests.support.releases import PREVIOUS_RELEASE, extract_release
 from tests.support.waiting import eventually
 
+_PER_DIRECTORY = 1000
 _IMPORT_SECONDS = 900
 _PATIENCE_SECONDS = 120
 
@@ -23,11 +25,10 @@ _PATIENCE_SECONDS = 120
 def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Compare a start of all nodes with the new version to one with the old, until a write succeeds."""
     code, files = extract_release(directory), scale.directory_entries
-    _write_files(source := directory / "source", files)
     for kind in ("raft", "postgres"):
         with ExitStack() as stack:
             cluster = _old_cluster(kind, directory / kind, code, stack)
-            _import(cluster.nodes[0], source)
+            _start_with_files(kind, cluster, directory, files)
             restart = _seconds_to_serve(cluster)
             for node in cluster.nodes:
                 del node.environment["PYTHONPATH"]
@@ -48,14 +49,26 @@ def _old_cluster(kind: str, directory: Path, code: Path, stack: ExitStack) -> Cl
     stack.callback(cluster.close)
     for node in cluster.nodes:
         node.fresh, node.environment = True, {"PYTHONPATH": str(code)}
-    cluster.start()
-    cluster.nodes[0].keep_single_copies()
     return cluster
+
+
+def _start_with_files(kind: str, cluster: Cluster, directory: Path, files: int) -> None:
+    """Raft holds small files in its state, which the upgrade copies. With PostgreSQL, only their rows matter."""
+    first = cluster.nodes[0]
+    if kind == "raft":
+        _write_files(source := directory / "source", files)
+        cluster.start()
+        _import(first, source)
+    else:
+        write_export(export := directory / "export.jsonl", files, _PER_DIRECTORY)
+        import_export_file(first, export)
+        cluster.start()
+    first.keep_single_copies()
 
 
 def _write_files(directory: Path, count: int) -> None:
     for number in range(count):
-        path = directory / str(number // 1000) / str(number)
+        path = directory / str(number // _PER_DIRECTORY) / str(number)
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_bytes(os.urandom(1024))
 
