@@ -57,10 +57,11 @@ from callfs.model import INLINE, REMOVED_INODE_ID, BlobRef, Link
 # ruff: noqa: S608 -- statements are built only from constants
 
 OF_INODES = "inode_id = ANY(%s::uuid[])"
+# Ordering by an expression keeps the planner from scanning the whole index of blob IDs to avoid a sort.
 QUEUE_GARBAGE = f"""INSERT INTO callfs_fs_garbage (blob_id, kind, instance_id, size, sha256, not_before_at)
     SELECT blob_id, kind, instance_id, size, sha256,
         CASE WHEN kind = %s AND role >= 0 THEN %s::bigint ELSE %s::bigint END
-    FROM callfs_fs_blobs WHERE {OF_INODES} AND kind NOT IN {INLINE_DATA_KINDS} ORDER BY blob_id"""
+    FROM callfs_fs_blobs WHERE {OF_INODES} AND kind NOT IN {INLINE_DATA_KINDS} ORDER BY blob_id || ''"""
 DROP_CONTENTS = f"""DELETE FROM callfs_fs_contents WHERE blob_id = ANY(ARRAY(
     SELECT blob_id FROM callfs_fs_blobs WHERE {OF_INODES} AND kind IN {INLINE_DATA_KINDS}))"""
 DETACH_BLOBS = adapt_sql(sql.delete_blobs(OF_INODES))

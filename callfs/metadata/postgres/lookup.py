@@ -32,11 +32,13 @@ BLOB = """LEFT JOIN LATERAL (SELECT * FROM callfs_fs_blobs f
     WHERE f.inode_id = i.id AND f.role = 0 AND NOT i.is_directory LIMIT 1) b ON true"""
 
 # One join per path segment would be planned again on each connection, which takes up to 40 ms for a dozen joins.
+# The subquery has a limit for the same reason as above.
 _DOWN = """WITH RECURSIVE way AS (
     SELECT i.*, 0 AS depth, w.number FROM callfs_fs_tree i CROSS JOIN (VALUES {numbers}) w (number)
     WHERE i.id = {top}
     UNION ALL SELECT i.*, way.depth + 1, way.number FROM way
-    JOIN callfs_fs_tree i ON i.parent_id = way.id AND i.name = ({names})[way.depth + 1])"""
+    CROSS JOIN LATERAL (SELECT * FROM callfs_fs_tree c
+        WHERE c.parent_id = way.id AND c.name = ({names})[way.depth + 1] LIMIT 1) i)"""
 _ROOT = f"'{ROOT_INODE_ID}'"
 DOWN = _DOWN.format(top=_ROOT, numbers="(0)", names="%s::text[]")
 """A query prefix whose CTE ``way`` holds the existing inodes of a path (given as segments) and its ancestors."""
@@ -47,7 +49,8 @@ DOWN_BOTH = _DOWN.format(
 )
 """Like :data:`DOWN`, but for two paths, which the ``number`` column distinguishes."""
 UP = f"""WITH RECURSIVE way AS (SELECT i.*, 0 AS depth FROM callfs_fs_tree i WHERE i.id = %s
-    UNION ALL SELECT i.*, way.depth + 1 FROM way JOIN callfs_fs_tree i ON i.id = way.parent_id
+    UNION ALL SELECT i.*, way.depth + 1 FROM way
+    CROSS JOIN LATERAL (SELECT * FROM callfs_fs_tree p WHERE p.id = way.parent_id LIMIT 1) i
     WHERE way.parent_id <> way.id AND way.depth < {paths.MAX_ANCESTOR_DEPTH})"""
 """A query prefix whose CTE ``way`` holds the inode with a given ID and its ancestors."""
 
@@ -66,7 +69,8 @@ BY_BLOB = BY_ID.replace("i.id = %s", "i.id = (SELECT inode_id FROM callfs_fs_blo
 # The ancestor chains are followed in parallel, and only as far as the limit consumes rows.
 ANCESTORS = f"""WITH RECURSIVE above AS (
     SELECT id, parent_id, name FROM callfs_fs_tree WHERE id = ANY(%s::uuid[])
-    UNION SELECT i.id, i.parent_id, i.name FROM above JOIN callfs_fs_tree i ON i.id = above.parent_id)
+    UNION SELECT i.id, i.parent_id, i.name FROM above
+    CROSS JOIN LATERAL (SELECT * FROM callfs_fs_tree p WHERE p.id = above.parent_id LIMIT 1) i)
     SELECT id, parent_id, name FROM above LIMIT {32 * paths.MAX_ANCESTOR_DEPTH}"""
 
 

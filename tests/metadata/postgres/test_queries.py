@@ -120,6 +120,17 @@ def test_no_table_is_read_from_end_to_end(connection: psycopg.Connection[Any], n
     assert steps.count("Index Cond:") >= steps.count(" Scan using ")
 
 
+@pytest.mark.parametrize("name", REQUESTS)
+def test_a_plan_from_a_new_store_suits_a_full_one(name):
+    """A connection keeps its plans while an import fills the store."""
+    with psycopg.connect(shared_server().new_schema(), autocommit=True) as connection:
+        prepare_session(connection, 10)
+        prepare(connection)
+        steps = plan(connection, *REQUESTS[name])
+    assert "Materialize" not in steps, steps
+    assert steps.count("Index Cond:") >= steps.count(" Scan using "), steps
+
+
 @pytest.mark.parametrize("selection", Selection)
 def test_a_selection_is_read_from_its_index(connection: psycopg.Connection[Any], selection: Selection) -> None:
     """The index of the hidden directories' entries would match too, but has all items."""
