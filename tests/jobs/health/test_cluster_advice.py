@@ -138,7 +138,7 @@ class TestAdvice(AdviceCase):
         await mark_draining(self.context_of(), node, True)
         await drain_batch(self.filesystem.context, node, None)
 
-    @follows_advice("callfs.jobs.health.store", "if it is permanently gone")
+    @follows_advice("callfs.jobs.health.store", "If it is permanently gone")
     async def test_a_node_that_is_gone(self):
         self.network.down = {SECOND}
         await self.advance(600)
