@@ -75,7 +75,9 @@ def _write_files(directory: Path, count: int) -> None:
 
 def _import(node: Daemon, source: Path) -> None:
     arguments = ("import", "-c", str(node.config_path), str(source), "/files")
-    done = callfs(*arguments, environment=node.environment, timeout_seconds=_IMPORT_SECONDS, fresh=True)
+    done = callfs(
+        *arguments, environment=node.environment, folder=node.folder, timeout_seconds=_IMPORT_SECONDS, fresh=True
+    )
     if done.returncode:
         raise UnexpectedResponse(done.stderr)
 

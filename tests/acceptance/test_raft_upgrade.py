@@ -15,6 +15,7 @@ from callfs.metadata.refused_changes import REFUSED_CHANGES, RefusedChanges
 from tests.acceptance.conftest import ROOMY_LIMITS, shown_on_failure
 from tests.acceptance.test_backup import command
 from tests.support.advice import follows_advice
+from tests.support.daemon import callfs
 from tests.support.raftcluster import RaftCluster, running_raft_cluster
 from tests.support.waiting import eventually
 
@@ -162,6 +163,46 @@ def test_all_nodes_are_killed_before_and_during_the_upgrade(old_cluster, nodes, 
             writers.wait_for_writes(*cluster.nodes)
         assert deaths
         writers.assert_all_kept(cluster.nodes)
+
+
+def test_the_way_back_in_the_manual(old_cluster, released_code, tmp_path):
+    def old_command(node, *arguments):
+        environment = {"PYTHONPATH": str(released_code)}
+        done = callfs(
+            *arguments, "-c", str(node.config_path), environment=environment, folder=node.folder, fresh=True
+        )
+        assert done.returncode == 0, done.stdout + done.stderr
+
+    with old_cluster() as cluster:
+        first, *others = cluster.nodes
+        with Writers(cluster.nodes) as writers:
+            writers.wait_for_writes(*cluster.nodes)
+        old_command(first, "backup", "--cluster", str(backups := tmp_path / "backups"))
+        (backup,) = (each.parent for each in backups.glob("*/backup.json"))
+        for node in cluster.nodes:
+            assert node.terminate() == 0
+        for node in cluster.nodes:
+            upgrade(node)
+        cluster.whole()
+        first.client().stored("/later", b"content")
+
+        for node in cluster.nodes:
+            assert node.terminate() == 0
+        for node in cluster.nodes:
+            for each in (node.settings["raft"]["data_dir"], node.settings["backend"]["localfs_root_path"]):
+                os.rename(each, f"{each}-upgraded")
+                os.mkdir(each, 0o700)
+            del node.settings["raft"]["peers"]
+            node.write_config()
+            node.environment["PYTHONPATH"] = str(released_code)
+            old_command(node, "restore", str(backup))
+        first.start()
+        for node in others:
+            node.launch().wait_alive()
+            old_command(node, "cluster", "join", "--leader", first.origin)
+        cluster.whole()
+        writers.assert_all_kept(cluster.nodes)
+        assert first.client().head("/later").status == 404
 
 
 @follows_advice("callfs.jobs.health.refused_changes", "repeat the changes")
