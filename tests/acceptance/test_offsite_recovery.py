@@ -11,9 +11,12 @@ from pathlib import Path
 
 import pytest
 
+from callfs.cli.setup.checks import WrongAnswer
+from callfs.cli.setup.offsite import find_snapshot
 from callfs.offline.offsite.repository import Repository
 from callfs.offline.offsite.restic import Restic, ResticFailed
 from callfs.offline.offsite.transfer import list_snapshots
+from callfs.offline.reporting import SILENT
 from callfs.runtime.certificates import CertificateAuthority, certificate_pem
 from tests.acceptance.test_offsite import FILES, PASSWORD, SIZE, Site
 from tests.support.advice import follows_advice
@@ -104,13 +107,13 @@ def largest_pack(provider):
 def test_damaged_snapshot_files_are_named_and_skipped(site, provider, new_node):
     older = [site.back_up("--keep=9")["snapshot"] for _ in range(2)]
     put(site.node, "/newest", b"new")
-    site.back_up("--keep=9")
+    newest = site.back_up("--keep=9")["snapshot"]
     emptied, changed = (next(provider.directory.glob(f"snapshots/{each}*")) for each in older)
     emptied.write_bytes(b"")
     changed.write_bytes(changed.read_bytes()[::-1])
     remedies = [f"move the file snapshots/{each.name} out of the repository" for each in (emptied, changed)]
 
-    output = run("restore", site, new_node(), "--to", out := site.node.folder / "out")
+    output = run("restore", site, new_node(), "--to", out := site.node.folder / "out", "--snapshot", newest)
     assert ([each in output for each in remedies], "message_type" in output) == ([True, True], False)
     assert (out / "newest").read_bytes() == b"new"
 
@@ -122,6 +125,24 @@ def test_damaged_snapshot_files_are_named_and_skipped(site, provider, new_node):
     emptied.unlink()
     changed.unlink()
     assert (site.back_up("--keep=1")["ok"], site.finding()["alarm"], len(ids(site))) == (True, None, 1)
+
+
+@both_versions
+def test_an_older_snapshot_never_passes_for_a_damaged_newest_one(site, provider, new_node):
+    older = site.back_up("--keep=9")["snapshot"]
+    put(site.node, "/newest", b"new")
+    newest = site.back_up("--keep=9")["snapshot"]
+    next(provider.directory.glob(f"snapshots/{newest}*")).write_bytes(b"")
+
+    node, out = new_node(), site.node.folder / "out"
+    for options in ((), ("--to", out)):
+        output = run("restore", site, node, *options, status=1)
+        assert f"{newest} is damaged" in output
+        assert older in output.partition("name it with --snapshot")[2]
+    assert not out.exists()
+    with pytest.raises(WrongAnswer, match="name it with --snapshot"):
+        find_snapshot(site.restic.repository, None, SILENT)
+    run("restore", site, node, "--snapshot", older)
 
 
 @both_versions

@@ -28,7 +28,7 @@ from callfs.offline.offsite.download import Download, fetch, noting_damage, work
 from callfs.offline.offsite.repository import Repository, has_backend, with_files_beside
 from callfs.offline.offsite.restic import Restic
 from callfs.offline.offsite.snapshots import Snapshot, manifests_of, select_snapshot, series_of
-from callfs.offline.offsite.transfer import list_snapshots
+from callfs.offline.offsite.transfer import list_for_restore
 from callfs.offline.reporting import CommandFailed
 from callfs.offline.source import note_source
 from callfs.runtime.clock import system_clock
@@ -62,7 +62,7 @@ class RemoteBackup:
         with self._open() as (restic, directory):
             if (pid := running_pid(config)) is not None:
                 raise CommandFailed(f"the daemon is running (pid {pid}); stop it first. Nothing was downloaded")
-            snapshots = list_snapshots(restic, TERMINAL)
+            snapshots = list_for_restore(restic, self.wanted, TERMINAL)
             snapshot, keys = self._select(snapshots, config), command_keys(config)
             generation = directory / name_for(snapshot.about.at)
             if not exists(generation):
@@ -91,7 +91,7 @@ class RemoteBackup:
         if is_for_node or config_path() is not None:
             config = load_configuration(config_path(), warn=False).config
         with self._open() as (restic, directory):
-            snapshots, store_id = list_snapshots(restic, TERMINAL), config and present_store(config)
+            snapshots, store_id = list_for_restore(restic, self.wanted, TERMINAL), config and present_store(config)
             if self.wanted is None:
                 snapshots = [each for each in snapshots if each.about.store_id == store_id] or snapshots
             candidates = [chosen := self._select(snapshots, config)]

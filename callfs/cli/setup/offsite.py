@@ -286,7 +286,8 @@ def find_snapshot(repository: Repository, wanted: str | None, report: Reporter) 
     :raises WrongAnswer: the repository cannot be opened, or has no such snapshot.
     """
     with _wrong_answer(f"cannot restore from {repository}: "):
-        snapshots = transfer.list_snapshots(Restic(repository, seconds=_PROBE_SECONDS, is_probe=True), report)
+        restic = Restic(repository, seconds=_PROBE_SECONDS, is_probe=True)
+        snapshots = transfer.list_for_restore(restic, wanted, report)
         return select_snapshot(snapshots, wanted, None, report)
 
 

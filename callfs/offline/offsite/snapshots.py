@@ -248,7 +248,7 @@ def select_snapshot(
     if wanted is not None:
         matches = [each for each in snapshots if each.id.startswith(wanted)]
         if len(matches) != 1:
-            raise CommandFailed(f"{wanted} does not identify a snapshot. These exist: {_describe(snapshots)}")
+            raise CommandFailed(f"{wanted} does not identify a snapshot. These exist: {describe(snapshots)}")
         chosen, named = matches[0], []
     else:
 
@@ -280,7 +280,7 @@ def _newest(snapshots: Sequence[Snapshot], node: str | None) -> Snapshot:
     if len(newest) > 1:
         raise CommandFailed(
             "the repository has the backups of several servers; choose one with --snapshot. The newest of each "
-            f"are: {_describe(newest)}"
+            f"are: {describe(newest)}"
         )
     return newest[0]
 
@@ -338,7 +338,7 @@ def _origin(about: About) -> tuple[str, str]:
     return about.store_id, about.instance_id
 
 
-def _describe(snapshots: Sequence[Snapshot]) -> str:
+def describe(snapshots: Sequence[Snapshot]) -> str:
     by_origin: dict[tuple[str, str], list[str]] = {}
     for each in snapshots:
         by_origin.setdefault(_origin(each.about), []).append(str(each))

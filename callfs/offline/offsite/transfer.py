@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from callfs.offline.generation import DAMAGE_MARK
 from callfs.offline.offsite import messages
 from callfs.offline.offsite.restic import Restic, ResticFailed
-from callfs.offline.offsite.snapshots import Snapshot, parse_snapshots, tags_for
+from callfs.offline.offsite.snapshots import Snapshot, describe, parse_snapshots, tags_for
 from callfs.offline.reporting import SILENT, CommandFailed, Reporter
 from callfs.runtime.file_status import exists
 
@@ -39,11 +39,35 @@ class Sent(NamedTuple):
 def list_snapshots(restic: Restic, report: Reporter = SILENT) -> list[Snapshot]:
     """Return the snapshots of CallFS, and warn of those that cannot be read. This needs only read access."""
     listing, errors = _list_readable(restic)
-    if damage := _describe_damaged_snapshots(restic, errors):
-        report.warn(f"Warning: {damage}. A damaged snapshot is skipped, although it may be the newest.")
-    elif re.search("ignoring|could not load", errors, re.IGNORECASE):
-        report.warn(f"Warning: restic has skipped a snapshot, which may be the newest: {restic.summarize(errors)}.")
+    if skipped := _describe_skipped(restic, errors):
+        report.warn(f"Warning: {skipped}.")
     return parse_snapshots(listing)
+
+
+def list_for_restore(restic: Restic, wanted: str | None, report: Reporter) -> list[Snapshot]:
+    """
+    Return the snapshots from which a restore chooses.
+
+    :param wanted: the snapshot that the user has named, or ``None`` for the newest.
+    :raises CommandFailed: the newest is wanted, but it may be one that cannot be read.
+    """
+    if wanted is not None:
+        return list_snapshots(restic, report)
+    listing, errors = _list_readable(restic)
+    snapshots = parse_snapshots(listing)
+    if skipped := _describe_skipped(restic, errors):
+        choices = f" To restore another, name it with --snapshot: {describe(snapshots)}" if snapshots else ""
+        raise CommandFailed(f"{skipped}. Nothing was restored.{choices}")
+    return snapshots
+
+
+def _describe_skipped(restic: Restic, errors: str) -> str:
+    """Describe the snapshots that a listing lacks. Return nothing if it is complete."""
+    if damage := _describe_damaged_snapshots(restic, errors):
+        return f"{damage}. A damaged snapshot may be the newest"
+    if re.search("ignoring|could not load", errors, re.IGNORECASE):
+        return f"restic cannot read a snapshot, which may be the newest: {restic.summarize(errors)}"
+    return ""
 
 
 def _list_readable(restic: Restic) -> tuple[str, str]:
