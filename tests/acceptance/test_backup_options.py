@@ -3,7 +3,9 @@
 import json
 import time
 
-from callfs.offline.generation import generations
+import pytest
+
+from callfs.offline.generation import MANIFEST, METADATA, generations
 from tests.acceptance.test_backup import command
 from tests.support.advice import follows_advice
 from tests.support.daemon import callfs
@@ -77,3 +79,20 @@ def test_a_restore_finds_the_newest_backup_that_has_a_path(start_daemon, tmp_pat
     assert command(daemon, "restore", str(backups), "--path", "/never", "--search").returncode == 3
     assert command(daemon, "restore", str(backups), "--path", "/f", "--search").returncode == 0
     assert daemon.client().content("/f") == b"second"
+
+
+@pytest.mark.parametrize("damaged", [MANIFEST, METADATA])
+def test_a_search_takes_no_older_version_for_one_in_a_damaged_backup(start_daemon, tmp_path, damaged):
+    daemon, backups = start_daemon(), tmp_path / "backups"
+    for content in (b"first", b"second"):
+        daemon.client().put("/f", content)
+        assert command(daemon, "backup", str(backups)).returncode == 0
+    daemon.client().delete("/f")
+    assert command(daemon, "backup", str(backups)).returncode == 0
+    first, second, _ = generations(backups)
+    (second / damaged).write_bytes(b"damaged")
+    done = command(daemon, "restore", str(backups), "--path", "/f", "--search")
+    assert (done.returncode, str(second) in done.stderr, f"specify {first}" in done.stderr) == (1, True, True)
+    assert daemon.client().head("/f").status == 404
+    assert command(daemon, "restore", str(first), "--path", "/f", "--search").returncode == 0
+    assert daemon.client().content("/f") == b"first"

@@ -13,9 +13,10 @@ import pytest
 
 from callfs.cli.setup.checks import WrongAnswer
 from callfs.cli.setup.offsite import find_snapshot
+from callfs.offline.generation import METADATA
 from callfs.offline.offsite.repository import Repository
 from callfs.offline.offsite.restic import Restic, ResticFailed
-from callfs.offline.offsite.transfer import list_snapshots
+from callfs.offline.offsite.transfer import list_snapshots, send
 from callfs.offline.reporting import SILENT
 from callfs.runtime.certificates import CertificateAuthority, certificate_pem
 from tests.acceptance.test_offsite import FILES, PASSWORD, SIZE, Site
@@ -143,6 +144,30 @@ def test_an_older_snapshot_never_passes_for_a_damaged_newest_one(site, provider,
     with pytest.raises(WrongAnswer, match="name it with --snapshot"):
         find_snapshot(site.restic.repository, None, SILENT)
     run("restore", site, node, "--snapshot", older)
+
+
+@pytest.mark.parametrize("damaged", ["metadata", "snapshot file"])
+def test_a_search_takes_no_older_version_for_one_in_a_damaged_snapshot(site, provider, damaged):
+    put(site.node, "/report", b"first")
+    first = site.back_up("--keep=9")["snapshot"]
+    with closing(site.node.client()) as client:
+        client.put("/report", b"second")
+        generation = Path(site.back_up("--keep=9")["path"])
+        client.delete("/report")
+    last = site.back_up("--keep=9")["snapshot"]
+    intact = list_snapshots(site.restic)[1]
+    if damaged == "metadata":
+        (generation / METADATA).write_bytes(b"damaged")
+        send(site.restic, generation, intact, None)
+        site.restic.run("forget", intact.id)
+    else:
+        (provider.directory / "snapshots" / intact.id).write_bytes(b"")
+
+    options = ("--path=/report", "--search", "--to", out := site.node.folder / "out")
+    assert f"add --snapshot {first}" in run("restore", site, site.node, *options, "--snapshot", last, status=1)
+    assert not out.exists()
+    run("restore", site, site.node, *options, "--snapshot", first)
+    assert (out / "report").read_bytes() == b"first"
 
 
 @both_versions

@@ -28,7 +28,7 @@ from callfs.offline.offsite.download import Download, fetch, noting_damage, work
 from callfs.offline.offsite.repository import Repository, has_backend, with_files_beside
 from callfs.offline.offsite.restic import Restic
 from callfs.offline.offsite.snapshots import Snapshot, manifests_of, select_snapshot, series_of
-from callfs.offline.offsite.transfer import list_for_restore
+from callfs.offline.offsite.transfer import has_unreadable_snapshots, list_for_restore
 from callfs.offline.reporting import CommandFailed
 from callfs.offline.source import note_source
 from callfs.runtime.clock import system_clock
@@ -142,6 +142,7 @@ class RemoteBackup:
 
 def _first_with(path: str, snapshots: list[Snapshot], restic: Restic, place: Path, keys: Keyring) -> Download:
     """Download the metadata of one snapshot after another, until one has a path."""
+    has_skipped = False
     for snapshot in snapshots:
         download = Download(restic, snapshot, place, keys, TERMINAL)
         try:
@@ -150,9 +151,15 @@ def _first_with(path: str, snapshots: list[Snapshot], restic: Restic, place: Pat
             if len(snapshots) == 1:
                 raise
             TERMINAL.warn(f"Warning: {snapshot} was not searched: {error}.")
+            has_skipped = True
             continue
         with open_backup(download.generation, confirm_backup(keys, download.generation), path) as catalog:
             if catalog.chain[-1].inode.path == path:
+                if has_skipped or (snapshot is not snapshots[0] and has_unreadable_snapshots(restic)):
+                    raise CommandFailed(
+                        f"nothing was restored, because a snapshot that was not searched may have a newer {path}. "
+                        f"To restore the older one, add --snapshot {snapshot.id[:8]}"
+                    )
                 record(snapshot=snapshot.id[:8])
                 TERMINAL.say(f"Downloading {path} from the snapshot {snapshot}...")
                 return download

@@ -2,7 +2,7 @@
 
 import heapq
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -61,7 +61,7 @@ def restore_path(
             keys = command_keys(config)
             older, other_lines = _older(backups, generation)
             if searches:
-                generation = _newest_with(path, [generation, *older], keys) or generation
+                generation = _search(path, backups, [generation, *older], keys) or generation
             backup_keys = confirm_backup(keys, generation)
         except NoBackup as error:
             raise OSError(str(error)) from error
@@ -110,7 +110,29 @@ def _older(backups: Path, selected: Path) -> tuple[list[Path], list[Path]]:
     return ancestors, [each for each, about in found if not is_ancestor(about, own)]
 
 
-def _newest_with(path: str, candidates: Sequence[Path], keys: Keyring) -> Path | None:
+def _search(path: str, backups: Path, candidates: Sequence[Path], keys: Keyring) -> Path | None:
+    """Like :func:`_newest_with`, but raise :class:`NoBackup` if an unreadable backup may have a newer version."""
+    skipped: list[Path] = []
+    found = _newest_with(path, candidates, keys, skipped.append)
+    if found is None or found == candidates[0]:
+        return found
+    for generation in generations(backups):
+        try:
+            read_manifest(generation)
+        except NoBackup:
+            if generation.name > found.name:
+                skipped.append(generation)
+    if skipped:
+        raise NoBackup(
+            f"nothing was restored, because {', '.join(map(str, skipped))} cannot be read and may have a newer "
+            f"{path}. To restore the older one, specify {found}"
+        )
+    return found
+
+
+def _newest_with(
+    path: str, candidates: Sequence[Path], keys: Keyring, on_skip: Callable[[Path], None] = lambda _: None
+) -> Path | None:
     for generation in candidates:
         try:
             with open_backup(generation, confirm_backup(keys, generation), path) as catalog:
@@ -118,6 +140,7 @@ def _newest_with(path: str, candidates: Sequence[Path], keys: Keyring) -> Path |
                     return generation
         except (NoBackup, KeysUnusable, OSError) as error:
             click.echo(f"Warning: {generation} was not searched: {error}", err=True)
+            on_skip(generation)
     return None
 
 

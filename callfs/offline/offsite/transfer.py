@@ -61,6 +61,11 @@ def list_for_restore(restic: Restic, wanted: str | None, report: Reporter) -> li
     return snapshots
 
 
+def has_unreadable_snapshots(restic: Restic) -> bool:
+    """Return whether the listings lack a snapshot."""
+    return bool(_describe_skipped(restic, _list_readable(restic)[1]))
+
+
 def _describe_skipped(restic: Restic, errors: str) -> str:
     """Describe the snapshots that a listing lacks. Return nothing if it is complete."""
     if damage := _describe_damaged_snapshots(restic, errors):
