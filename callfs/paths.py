@@ -10,7 +10,6 @@ Moves can nest trees to any depth. If a path would be too long, its leading dire
 
 import re
 from collections.abc import Iterator, Sequence
-from contextvars import ContextVar
 from urllib.parse import unquote_to_bytes
 
 from callfs.errors import InvalidPath
@@ -25,9 +24,6 @@ HIDDEN_PREFIX = "/\x01"
 """Starts the paths of the root's hidden directories. No request can contain it."""
 AFTER_HIDDEN = "\x02"
 """A name that sorts after the hidden directories and before all others."""
-
-IS_STRICT = ContextVar("callfs_strict_paths", default=False)
-"""Whether the current request may have no ``..`` segment in any of its paths, wherever it sends them."""
 
 _FORBIDDEN = frozenset(
     [chr(code) for code in range(0x20)]
@@ -53,24 +49,15 @@ def canonical(raw: str, max_bytes: int = MAX_PATH_BYTES) -> str:
 
     :param raw: the client's path, already percent-decoded. The leading slash is optional.
     :param max_bytes: the maximum length of the path.
-    :raises InvalidPath: the path escapes the root, contains a forbidden character, is too long, or violates
-        :data:`IS_STRICT`.
+    :raises InvalidPath: the path has a ``..`` segment, contains a forbidden character, or is too long.
     """
     if not _FORBIDDEN.isdisjoint(raw):
         raise InvalidPath(
             "the path contains a forbidden character: control characters, backslashes and bidirectional "
             "overrides are not allowed in names"
         )
-    segments: list[str] = []
-    for segment in raw.split("/"):
-        if segment == "..":
-            if IS_STRICT.get():
-                raise parent_segment_error()
-            if not segments:
-                raise InvalidPath("the path escapes the root directory")
-            segments.pop()
-        elif segment not in ("", "."):
-            segments.append(segment)
+    refuse_parent_segment(raw)
+    segments = [segment for segment in raw.split("/") if segment not in ("", ".")]
     path = "/" + "/".join(segments)
     try:
         encoded = path.encode()
@@ -83,9 +70,16 @@ def canonical(raw: str, max_bytes: int = MAX_PATH_BYTES) -> str:
     return path
 
 
-def parent_segment_error() -> InvalidPath:
-    """Return the error for a ``..`` segment where none is allowed."""
-    return InvalidPath("the path has a '..' segment, which is refused with server.strict_paths and with tokens")
+def refuse_parent_segment(raw: str) -> None:
+    """
+    Refuse a decoded path that has a ``..`` segment.
+
+    Resolving it would let a name that an application appends to a directory reach any other file.
+
+    :raises InvalidPath: it has one.
+    """
+    if ".." in raw and ".." in raw.split("/"):
+        raise InvalidPath("the path has a '..' segment; give the entry's full path without it")
 
 
 def from_url(encoded: bytes) -> tuple[str, bool]:
@@ -110,7 +104,7 @@ def from_url(encoded: bytes) -> tuple[str, bool]:
 
 def indicates_directory(raw: str) -> bool:
     """Return whether the last segment of a decoded, non-canonical path indicates a directory."""
-    return raw.rpartition("/")[2] in ("", ".", "..")
+    return raw.rpartition("/")[2] in ("", ".")
 
 
 def parent(path: str) -> str:

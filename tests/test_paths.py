@@ -16,19 +16,6 @@ segments = st.text(legal, min_size=1, max_size=8).filter(lambda text: text not i
 canonical_paths = st.lists(segments, max_size=6).map(lambda parts: "/" + "/".join(parts))
 
 
-def walked(raw: str) -> str | None:
-    """What a shell does with the path, in the plainest way; ``None`` above the root."""
-    stack: list[str] = []
-    for part in raw.split("/"):
-        if part == ".." and not stack:
-            return None
-        if part == "..":
-            del stack[-1]
-        elif part != "." and part != "":
-            stack.append(part)
-    return "/" + "/".join(stack)
-
-
 class TestFromUrl:
     """Request targets."""
 
@@ -40,15 +27,15 @@ class TestFromUrl:
 
     @given(st.lists(st.sampled_from(["a", "..", ".", "", "b c", "..."]), max_size=10).map("/".join))
     def test_dots_and_empty_segments_go(self, raw: str) -> None:
-        """Empty and dot segments vanish, two dots take one back, above the root is refused and never clamped."""
-        expected = walked(raw)
-        if expected is None:
+        """Empty and dot segments vanish, and two dots are refused."""
+        parts = raw.split("/")
+        if ".." in parts:
             with pytest.raises(InvalidPath):
                 from_url(quote(raw).encode())
         else:
             path, says = from_url(quote(raw).encode())
-            assert path == expected
-            assert says is (expected == "/" or raw.rpartition("/")[2] in ("", ".", ".."))
+            assert path == "/" + "/".join(part for part in parts if part not in ("", "."))
+            assert says is (parts[-1] in ("", "."))
 
     @given(canonical_paths)
     def test_decoding_happens_once(self, path: str) -> None:
@@ -77,8 +64,8 @@ class TestFromUrl:
         "character", ["\0", "\n", "\r", "\t", "\x1f", "\x7f", "\x85", "\x9f", "\\", *OVERRIDES]
     )
     def test_forbidden_characters_are_refused(self, character: str) -> None:
-        """Control characters, backslash, bidirectional overrides; also in a segment that would vanish."""
-        for raw in (f"a{character}b", f"a/{character}/../b"):
+        """Control characters, backslash, bidirectional overrides."""
+        for raw in (f"a{character}b", f"a/{character}/b"):
             with pytest.raises(InvalidPath):
                 from_url(quote(raw).encode())
 
@@ -100,7 +87,7 @@ class TestLimits:
         """Slashes included; what vanishes doesn't count."""
         path = ("/" + "x" * 255) * 16
         assert canonical(path) == path
-        assert canonical("/y/.." + path) == path
+        assert canonical("/.//." + path) == path
         with pytest.raises(InvalidPath, match="4096"):
             canonical(path + "/y")
 
@@ -159,9 +146,7 @@ class TestParts:
         with pytest.raises(InvalidPath):
             valid_name(segment)
 
-    @pytest.mark.parametrize(
-        ("raw", "says"), [("a/", True), ("a/.", True), ("a/..", True), ("", True), ("a", False)]
-    )
+    @pytest.mark.parametrize(("raw", "says"), [("a/", True), ("a/.", True), ("", True), ("a", False)])
     def test_what_says_directory(self, raw: str, says: bool) -> None:
         """A last segment that is empty or dots."""
         assert indicates_directory(raw) is says

@@ -1,6 +1,5 @@
 """The client's methods for share links."""
 
-import posixpath
 from collections.abc import Sequence
 from datetime import datetime
 from urllib.parse import quote
@@ -61,8 +60,8 @@ class LinkMethods(BaseClient):
             target is no longer visible belongs to the root.
         """
         query = {"all": "true"} if all_users else {}
-        if top := posixpath.normpath("/" + path_text(path).lstrip("/")).rstrip("/"):
-            query["path"] = top
+        if path_text(path).strip("/"):
+            query["path"] = path_text(path)
         return [parse_own_link(item) for item in self._pages(_LINKS, query, "links")]
 
     def link_address(self, link_id: str) -> str:

@@ -13,7 +13,7 @@ def safe_join(directory: ServerPath, *names: str) -> str:
     """
     Append untrusted names to a directory's path. The result is always below that directory.
 
-    The server resolves ``..``, so a path that is built by formatting can reach any file that the key can.
+    In a path that is built by formatting, an empty name means the directory itself, and a slash adds a level.
     Pass the result to the client as it is. In a URL, it needs percent-encoding.
 
     :param directory: a trusted path, which is not checked.

@@ -47,6 +47,5 @@ def add_sftp_listener(
         max_file_bytes=config.server.max_upload_bytes,
         shutdown_seconds=config.server.shutdown_timeout,
         disk_space=disk_space,
-        strict_paths=config.server.strict_paths,
     )
     return site.add_protocol(partial(Connection, server))

@@ -107,12 +107,11 @@ class Reader:
         return Attributes(size, owner, mode, mtime, bool(flags & _HAS_EXTENSIONS and self.integer()))
 
 
-def resolve(raw: bytes, directory: str, is_strict: bool = False) -> str:
+def resolve(raw: bytes, directory: str) -> str:
     """
     Return the canonical form of a client's path. As in POSIX, the root is its own parent.
 
     :param directory: the directory to which a relative path refers.
-    :param is_strict: whether to refuse ``..`` segments.
     :raises InvalidPath: see :func:`callfs.paths.canonical`.
     """
     try:
@@ -122,8 +121,6 @@ def resolve(raw: bytes, directory: str, is_strict: bool = False) -> str:
     names: list[str] = []
     for name in (text if text.startswith("/") else f"{directory}/{text}").split("/"):
         if name == "..":
-            if is_strict:
-                raise paths.parent_segment_error()
             del names[-1:]
         elif name not in ("", "."):
             names.append(name)

@@ -184,7 +184,7 @@ class Requests:
         return packets.packet(packets.VERSION, (Type.VERSION, b"".join(offered)))
 
     def _path(self, request: Reader) -> str:
-        return packets.resolve(request.string(), self._home or paths.ROOT, self._server.strict_paths)
+        return packets.resolve(request.string(), self._home or paths.ROOT)
 
     # Handles.
 

@@ -51,7 +51,6 @@ class Server:
     :param is_ready: returns whether the node has started.
     :param max_file_bytes: ``server.max_upload_bytes``.
     :param shutdown_seconds: ``server.shutdown_timeout``.
-    :param strict_paths: ``server.strict_paths``.
     :param logged_offers: limits the events about refused offers from each address.
     :param all_logged_offers: limits their total.
     """
@@ -70,7 +69,6 @@ class Server:
     max_file_bytes: int
     shutdown_seconds: float
     disk_space: Callable[[], tuple[int, int] | None]
-    strict_paths: bool = False
     signing_in: Limit = field(default_factory=Limit)
     connections: Limit = field(default_factory=Limit)
     sessions: Limit = field(default_factory=Limit)

@@ -26,7 +26,6 @@ def running_node(directory: Path, port: int = 0, origin: str = "") -> Iterator[C
     environment |= {
         "CALLFS_ROOT_USER": "operator",
         "CALLFS_ROOT_PASSWORD": key,
-        "CALLFS_SERVER__STRICT_PATHS": "true",
         "CALLFS_SERVER__CORS_ORIGINS": origin,
         "CALLFS_SERVER__WORKERS": "1",
         "CALLFS_METRICS__LISTEN_ADDR": "",

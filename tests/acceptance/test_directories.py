@@ -104,7 +104,7 @@ class TestListing:
         assert alice.directory(home).json()["items"] == []
         assert alice.directory(home, recursive="true").json()["count"] == 0
 
-    @pytest.mark.parametrize("spelling", ["", "/", "//", "/./", "/x/.."])
+    @pytest.mark.parametrize("spelling", ["", "/", "//", "/./"])
     def test_spellings(self, alice: Client, tree: str, spelling: str) -> None:
         """The path is brought into canonical form, with or without a trailing slash."""
         page = alice.request("GET", f"/v1/directories{tree}{spelling}").json()

@@ -22,7 +22,7 @@ FORBIDDEN = {
 }  # fmt: skip
 
 CLIMBING = ["..", "../", "../etc/passwd", "a/../..", "a/../../b", "%2e%2e/x", ".%2E/x", "..%2fx", "a%2f..%2f..%2fb",
-            "./../x", "//../x", "x/../../v1/files/x", "a/b/../../../a"]  # fmt: skip
+            "./../x", "//../x", "x/../../v1/files/x", "a/b/../../../a", "d/x/../f", "d/x/%2E%2e/f"]  # fmt: skip
 
 
 class TestEncoding:
@@ -81,17 +81,17 @@ class TestEncoding:
 class TestCanonicalForm:
     @pytest.mark.parametrize(
         "spelling",
-        ["d/f", "d//f", "//d/f", "./d/./f", "d/x/../f", "x/../d/f", "d/%2e/f", "d/x/%2E%2e/f", "d/f/../f"],
+        ["d/f", "d//f", "//d/f", "./d/./f", "d/%2e/f"],
     )
     def test_spellings_of_one_path(self, alice: Client, home: str, spelling: str) -> None:
-        """Empty and dot segments vanish, and .. takes the segment before it away."""
+        """Empty and dot segments vanish."""
         alice.stored(f"{home}/d/f", b"x")
         assert alice.request("GET", f"/v1/files{home}/{spelling}").body == b"x"
 
     @pytest.mark.parametrize("path", CLIMBING)
     @pytest.mark.parametrize("route", ["/v1/files/", "/v1/directories/"])
     def test_climbing_is_refused(self, alice: Client, route: str, path: str) -> None:
-        """A path that would climb above the root is refused, never clamped."""
+        """A path with a parent segment is refused, never resolved."""
         alice.request("GET", route + path).refused(400, "INVALID_PATH")
 
     @pytest.mark.parametrize("method", ["PUT", "POST", "DELETE"])
@@ -124,8 +124,7 @@ class TestCanonicalForm:
     def test_permission_sees_the_canonical_form(self, alice: Client, bob: Client, home: str) -> None:
         """Another spelling of a path gives nobody another right."""
         alice.stored(f"{home}/f")
-        bob.made(f"{home}/bobs")
-        for spelling in ("bobs/../f", "bobs/..%2ff", ".//f", "bobs/%2e%2e/f"):
+        for spelling in ("./f", ".%2ff", ".//f", "%2e/f"):
             bob.request("DELETE", f"/v1/files{home}/{spelling}").refused(403, "PERMISSION_DENIED")
 
 
@@ -219,9 +218,7 @@ class TestTrailingSlash:
             assert answer.code == "NOT_A_DIRECTORY"
         assert alice.names(home) == ["f"]
 
-    @pytest.mark.parametrize(
-        "target", ["/v1/files/", "/v1/files//", "/v1/files/.", "/v1/files/a/..", "/v1/files/?x=y"]
-    )
+    @pytest.mark.parametrize("target", ["/v1/files/", "/v1/files//", "/v1/files/.", "/v1/files/?x=y"])
     def test_root(self, alice: Client, target: str) -> None:
         """The root always exists, is a directory, and belongs to root."""
         answer = alice.request("GET", target)

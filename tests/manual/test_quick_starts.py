@@ -43,7 +43,7 @@ def test_a_login_needs_a_name_of_the_certificate(https_node):
 
 
 def test_application_backend(server):
-    server.configure(block("application", "strict_paths"))
+    server.configure(block("application", "cors_origins"))
     server.run("systemctl restart callfs")
     server.wait_for("curl -fsS $BASE/health/ready")
     server.run(block("application", "--signing"))

@@ -378,7 +378,7 @@ WRONG: dict[str, tuple[list[Record], str]] = {
     "no parent": ([ROOT, inode(FILE)], "parent directory is missing"),
     "a file as parent": ([ROOT, inode(FILE, path="/d", parent_id=ROOT_INODE.id), inode(FILE)], "directory"),
     "another parent": ([ROOT, inode(DIRECTORY, id="7" * 32), inode(FILE)], "parent directory is missing"),
-    "a path that climbs": ([ROOT, inode(DIRECTORY, path="/../d")], "canonical|escapes"),
+    "a path that climbs": ([ROOT, inode(DIRECTORY, path="/../d")], "canonical|segment"),
     "a relative path": ([ROOT, inode(DIRECTORY, path="d")], "canonical"),
     "a forbidden path": ([ROOT, inode(DIRECTORY, path="/a\nb")], "forbidden character"),
     "a long name": ([ROOT, inode(DIRECTORY, path="/" + "x" * 256)], "longer than 255 bytes"),

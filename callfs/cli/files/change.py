@@ -223,7 +223,7 @@ def _note_local_paths(servers: Servers, sources: tuple[str, ...], target: str, f
             failures.note(
                 f"using {quoted(parse(text))} on the server, not the local {text}; to upload, use 'callfs put'"
             )
-    if target.partition("/")[0] in (".", ".."):
+    if target.partition("/")[0] == ".":
         failures.note(f"the target is {quoted(parse(target))} on the server, not local; 'callfs get' downloads")
 
 

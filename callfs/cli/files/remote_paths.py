@@ -43,9 +43,9 @@ class RemotePath:
 
     @cached_property
     def name(self) -> str:
-        """The last segment of the path. It is empty for the root, ``.`` and ``..``, which have no name to copy."""
+        """The last segment of the path. It is empty for the root and ``.``, which have no name to copy."""
         name = self.path.rstrip("/").rpartition("/")[2]
-        return "" if name in (".", "..") else name
+        return "" if name == "." else name
 
     @property
     def key(self) -> str:
@@ -66,7 +66,7 @@ def parse(text: str) -> RemotePath:
     """
     Parse ``[NAME:]PATH``. Text that starts with a slash has no server name. The default is ``--server``.
 
-    :raises UsageFailure: the text is empty or a URL.
+    :raises UsageFailure: the text is empty or a URL, or has a ``..`` segment.
     """
     if not text:
         raise UsageFailure("a path is empty; use '/' for the root directory")
@@ -79,6 +79,9 @@ def parse(text: str) -> RemotePath:
     name, colon, path = text.partition(":")
     if not colon or (name and servers.NAME.fullmatch(name) is None):
         name, path = "", text
+    # Commands normalize paths, so the server would not always see the segment.
+    if ".." in path.split("/"):
+        raise UsageFailure(f"{text} has a '..' segment; give the full path on the server, such as /docs/a.txt")
     return RemotePath(name or selected_server(), re.sub("/+", "/", f"/{path}"))
 
 

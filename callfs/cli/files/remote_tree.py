@@ -59,7 +59,6 @@ class RemoteTree(Tree):
         self._details = details
         self._lists_details = details or checksums
         self._looked_up: dict[str, Item | None] = {}
-        # A leading ".." is kept, so that the server rejects it.
         normalized = posixpath.normpath(root.lstrip("/"))
         self._prefix = "/" if normalized == "." else f"/{normalized}/"
         self._cached: dict[str, list[Item]] = {}

@@ -247,7 +247,6 @@ def site_settings(config: Config, certificates: Certificates) -> SiteSettings:
         write_timeout_seconds=server.write_timeout,
         max_connections=config.limits.max_connections,
         cross_origin=CorsPolicy(server.cors_origins),
-        strict_paths=server.strict_paths,
         transport_security=certificates.transport_security(config),
         alternative_service=alternative_service(config),
         slow_request_seconds=config.log.slow_request,

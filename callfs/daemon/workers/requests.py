@@ -31,7 +31,6 @@ from callfs.errors import (
 )
 from callfs.fs.accounts.writer import CALLER
 from callfs.model import INTERNAL_USER, Principal
-from callfs.paths import IS_STRICT
 from callfs.runtime import requesters
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.ipc import IpcHandlers
@@ -75,7 +74,6 @@ class _ForwardedRequest(msgspec.Struct, frozen=True):
     declared_length: int | None
     body: bytes | None
     audit: AuditDetails
-    strict_paths: bool
 
 
 class _ForwardedResponse(msgspec.Struct, frozen=True):
@@ -170,7 +168,6 @@ class RequestForwarder:
             declared_length=request.body.declared_length,
             body=request.body.read_if_buffered(_MAX_BUFFERED_BODY_BYTES),
             audit=request.audit,
-            strict_paths=IS_STRICT.get(),
         )
         self._bodies[number] = request.body
         try:
@@ -364,7 +361,6 @@ class ForwardedRequestHandler:
         )
         tracing.enter(origin or local_origin)
         CALLER.set(forwarded.principal)
-        IS_STRICT.set(forwarded.strict_paths)
         route = getattr(self._resources[forwarded.resource], forwarded.route)
         body = _RemoteBody(forwarded, self.channel)
         caller = self._callers[forwarded.number] = RemoteCaller(

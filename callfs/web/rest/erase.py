@@ -76,7 +76,7 @@ class EraseResource:
             raise BadRequest("this request takes no query parameters")
         if request.directory_expected and request.path != ROOT:
             raise BadRequest(
-                "the path must end with a name, not with a slash, '.' or '..', so that an empty name cannot erase "
+                "the path must end with a name, not with a slash or '.', so that an empty name cannot erase "
                 f"all of {request.path}"
             )
         await reject_body(request, "this request must not have a body")

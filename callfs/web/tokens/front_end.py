@@ -13,7 +13,6 @@ from typing import cast
 import msgspec
 from msgspec.structs import replace
 
-from callfs import paths
 from callfs.auth.authenticator import Authenticator
 from callfs.auth.token_format import check_period
 from callfs.errors import AuthenticationFailed, CallFSError, InsufficientStorage, QuotaExceeded
@@ -95,7 +94,6 @@ class TokenFrontEnd(RestFrontEnd):
     async def _serve_route(self, incoming: Incoming, prefix: str, route: Match) -> Response:
         entry, method = route.entry, incoming.head.method
         incoming.route = entry.pattern
-        paths.IS_STRICT.set(True)
         target = self.audited_target(incoming, route) if method in MUTATING_METHODS else None
         principal = await self.authenticate(incoming, entry.access)
         incoming.user = principal.user

@@ -366,7 +366,7 @@ def test_overlap_is_refused(node, admin, source, tmp_path, top):
         (("{source}/missing", "/x"), 3, "No such file"),
         (("/dev/null", "/x"), 2, "neither a directory nor a regular file"),
         (("", "/x"), 2, "the source must be"),
-        (("{source}", "/../x"), 2, "escapes the root"),
+        (("{source}", "/../x"), 2, "'..' segment"),
         (("{source}", "/a-file/x"), 2, "/a-file is a file"),
         (("{source}", "s3://bucket"), 2, "a path in the node's tree"),
         (("--owner", "nobody", "{source}", "/x"), 2, "there is no user nobody"),

@@ -77,11 +77,13 @@ def test_commands_continue_after_an_error(run: Run, files: Client, home: str) ->
     assert files.read(f"{home}/a/f") == files.read(f"{home}/b/f") == b"f"
 
 
-def test_get_of_a_parent_stays_in_the_target(run: Run, files: Client, folder: Path, home: str) -> None:
-    """The last segment of a source is not used as a local name if it is '..'."""
-    files.write(f"{home}/d/f", b"f")
-    run("get", f"{home}/d/..", "back/")
-    assert [str(path.relative_to(folder)) for path in folder.rglob("f")] == ["back/d/f"]
+def test_a_parent_segment_is_refused(run: Run, files: Client, home: str) -> None:
+    """Commands that normalize a path must not resolve what the server would refuse."""
+    files.write(f"{home}/bob/f", b"f")
+    path = f"{home}/eve/../bob"
+    for arguments in (("get", path, "back/"), ("rm", "-r", path), ("sync", "--two-way", ".", f":{path}")):
+        assert "'..' segment" in run(*arguments, status=2).stderr
+    assert files.exists(f"{home}/bob/f")
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "latin-1"])

@@ -30,7 +30,7 @@ class TestListing(RouteCase):
 
     async def test_the_children(self) -> None:
         """All of them by path, and what the contract says of the page; the slash makes no difference."""
-        for path in ("/d", "/d/", "//d//", "/x/../d"):
+        for path in ("/d", "/d/", "//d//", "/./d"):
             answer = await self.list(path=path)
             page = answer.json()
             assert list(page) == ["path", "type", "recursive", "count", "items"]

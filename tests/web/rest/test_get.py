@@ -218,7 +218,7 @@ class TestDirectories(RouteCase):
         for name in ("b", "a", "B", "ä"):
             await self.upload(f"/dir/{name}", b"x")
         await self.upload("/dir/sub/deep", b"x")
-        for target in ("/v1/files/dir", "/v1/files/dir/", "/v1/files/x/../dir/."):
+        for target in ("/v1/files/dir", "/v1/files/dir/", "/v1/files/./dir/."):
             answer = await self.send("GET", target)
             assert answer.status == 200
             assert [entry["name"] for entry in answer.json()] == ["B", "a", "b", "sub", "ä"]

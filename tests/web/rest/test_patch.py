@@ -22,7 +22,7 @@ class TestMoves(RouteCase):
         """Everything inside comes along, and keeps its owner."""
         await self.upload("/old/sub/a", b"x")
         await self.send("PUT", "/v1/files/old/b", b"y", principal=BOB)
-        answer = await self.send("PATCH", "/v1/files/old/", {"destination": "/x/../new/"})
+        answer = await self.send("PATCH", "/v1/files/old/", {"destination": "/./new/"})
         assert (answer.status, answer.json()) == (200, {"path": "/new"})
         assert (await self.get("/new/sub/a")).body == b"x"
         assert (await self.get("/new/b")).headers["X-CallFS-Owner"] == "bob"
@@ -82,7 +82,7 @@ class TestMoves(RouteCase):
             ("/dir/a", {"name": "b", "destination": "/b"}, "BAD_REQUEST"),
             ("/dir/a", {"name": "a"}, "BAD_REQUEST"),
             ("/dir/a", {"destination": "/dir/a"}, "BAD_REQUEST"),
-            ("/dir/a", {"destination": "/dir/x/../a", "mode": "0600"}, "BAD_REQUEST"),
+            ("/dir/a", {"destination": "/dir/./a", "mode": "0600"}, "BAD_REQUEST"),
             ("/dir/a", {"destination": "b"}, "BAD_REQUEST"),
             ("/dir/a", {"destination": ""}, "BAD_REQUEST"),
             ("/dir/a", {"destination": "/"}, "BAD_REQUEST"),

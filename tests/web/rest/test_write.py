@@ -49,7 +49,7 @@ class TestPost(RouteCase):
             RegisterInstance(at=1, instance_id="far", root_id=None, api_endpoint="https://far.example:8443/")
         )
         assert (unknown["instance_id"], "update_url" in unknown) == ("far", False)
-        answer = await self.send("POST", "/v1/files/d/x/../a%20b%25", b"x")
+        answer = await self.send("POST", "/v1/files/d/./a%20b%25", b"x")
         assert answer.status == 409
         message = answer.json()["message"]
         assert {**answer.json(), "suggestion": ""} == {
@@ -110,7 +110,7 @@ class TestDirectories(RouteCase):
 
     async def test_the_root_is_there(self) -> None:
         """200, by any name."""
-        for target in ("/v1/files", "/v1/files/", "/v1/files/a/.."):
+        for target in ("/v1/files", "/v1/files/", "/v1/files/."):
             answer = await self.send("POST", target)
             assert (answer.status, answer.headers["Location"]) == (200, "/v1/files/")
 

@@ -39,7 +39,6 @@ class SiteSettings:
     :param transport_security: the ``Strict-Transport-Security`` value sent over TLS, or empty to omit it.
     :param alternative_service: the ``Alt-Svc`` value that advertises HTTP/3 over TLS, or empty to omit it.
     :param slow_request_seconds: the response time above which a warning is logged, or 0 to disable the warning.
-    :param strict_paths: see :data:`callfs.paths.IS_STRICT`.
     """
 
     read_timeout_seconds: float = 30.0
@@ -53,7 +52,6 @@ class SiteSettings:
     transport_security: str = "max-age=31536000"
     alternative_service: str = ""
     slow_request_seconds: float = 0.0
-    strict_paths: bool = False
 
 
 @dataclass(kw_only=True)

@@ -13,7 +13,6 @@ from callfs.auth.token_format import check_expiry
 from callfs.errors import BadRequest, CallFSError, ServerBusy
 from callfs.fs.read import CheckCredentials
 from callfs.model import INTERNAL_USER, Principal
-from callfs.paths import IS_STRICT
 from callfs.runtime.deferreds import Task
 from callfs.runtime.fair_queue import Turn
 from callfs.runtime.requesters import Client, ClientLeft, Requester, client_of
@@ -229,7 +228,6 @@ class Exchange:
             await self._run()
 
     async def _run(self) -> None:
-        IS_STRICT.set(self.site.settings.strict_paths)
         self._requester.enter()
         body_was_complete = self.body.complete
         response: Response | Upgraded | None

@@ -23,7 +23,6 @@ from twisted.logger import Logger
 from callfs.errors import CallFSError
 from callfs.fs.cached_reads import CachedFile, CachedReads
 from callfs.model import Principal
-from callfs.paths import IS_STRICT
 from callfs.telemetry.metrics import Metrics
 from callfs.web.messages import Response
 from callfs.web.server.http.front_end import FrontEnd, Incoming
@@ -136,22 +135,18 @@ class ShortPath:
 
     def _prepare(self, exchanges: Sequence[Candidate]) -> tuple[list[_Answer], list[Candidate]]:
         recognized, principals, paths, answers, declined = [], [], [], [], []
-        reset = IS_STRICT.set(True)  # whether ".." is allowed is left to the ordinary path
-        try:
-            for exchange in exchanges:
-                reader = self.readers[exchange.front_end]
-                try:
-                    read = None if exchange.is_disconnected else reader.recognize(exchange)
-                except CallFSError:
-                    read = None
-                if read is None:
-                    declined.append(exchange)
-                else:
-                    recognized.append((exchange, reader, read))
-                    principals.append(read.principal)
-                    paths.append(read.path)
-        finally:
-            IS_STRICT.reset(reset)
+        for exchange in exchanges:
+            reader = self.readers[exchange.front_end]
+            try:
+                read = None if exchange.is_disconnected else reader.recognize(exchange)
+            except CallFSError:
+                read = None
+            if read is None:
+                declined.append(exchange)
+            else:
+                recognized.append((exchange, reader, read))
+                principals.append(read.principal)
+                paths.append(read.path)
         if not recognized:
             return [], declined
         for (exchange, reader, read), file in zip(recognized, self.files.find(principals, paths), strict=True):

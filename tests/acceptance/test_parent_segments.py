@@ -1,4 +1,4 @@
-"""``server.strict_paths`` refuses a ``..`` segment wherever a request can have a path."""
+"""A ``..`` segment is refused wherever an HTTP request can have a path."""
 
 import json
 from contextlib import closing
@@ -13,8 +13,8 @@ FILE, ESCAPE, ENCODED = "/app/bob/cv.txt", "/app/eve/../bob/cv.txt", "/app/eve/.
 
 
 @pytest.fixture
-def strict(start_daemon):
-    daemon = start_daemon({"server": {"strict_paths": True, "workers": 2}, **sftp.sftp_settings()})
+def node(start_daemon):
+    daemon = start_daemon({"server": {"workers": 2}, **sftp.sftp_settings()})
     with closing(daemon.client()) as alice:
         alice.stored(FILE, b"bob's")
         alice.stored("/app/eve/..own..", b"eve's")
@@ -22,13 +22,8 @@ def strict(start_daemon):
         assert alice.content(FILE) == b"bob's"
 
 
-def test_the_default_resolves_the_segment(alice, home):
-    assert alice.request("PUT", f"/v1/files{home}{ENCODED}", b"eve's").status == 201
-    assert alice.content(home + FILE) == b"eve's"
-
-
-def test_http(strict):
-    admin, own = strict.client("carol"), "/app/eve/..own.."
+def test_http(node):
+    admin, own = node.client("carol"), "/app/eve/..own.."
     link = admin.link(FILE).json()["token"]
     answers = {}
     for entry in declared_routes():
@@ -41,20 +36,19 @@ def test_http(strict):
         "copy": admin.put(own, query=f"copy_from={ESCAPE}"),
         "move": admin.patch(own, destination=ESCAPE, overwrite=True),
         "archive": admin.get("/app", "archive=zip&entry=eve/../bob"),
+        "links": admin.request("GET", f"/v1/links?path={ESCAPE}"),
+        "webhook": admin.request("POST", "/v1/webhooks", json.dumps({"path": ESCAPE, "url": node.origin}).encode()),
         "link": admin.link(ESCAPE),
         "key": admin.request("POST", "/v1/keys", json.dumps({"path": "/app/eve/.."}).encode()),
         "tus": tus.create(admin, 0, directory="/app/eve", filename="../bob/cv.txt", overwrite="true"),
         "WebDAV": admin.request("MOVE", "/dav" + own, None, {"Destination": "/dav" + ENCODED}),
     }
-    assert not {
-        name: each for name, each in answers.items() if each.status != 400 or b"strict_paths" not in each.body
-    }
+    assert not {name: each for name, each in answers.items() if each.status != 400 or b"' segment" not in each.body}
 
 
-def test_sftp(strict):
-    with closing(sftp.connect(strict)) as client:
-        with pytest.raises(OSError, match="strict_paths"):
-            client.write_file(ESCAPE, b"eve's")
+def test_sftp_resolves_the_segment(node):
+    with closing(sftp.connect(node)) as client:
+        with client.open(ESCAPE) as file:
+            assert file.read() == b"bob's"
         client.chdir("/app/eve")
-        client.chdir(client.normalize(".."))
-        assert client.listdir() == ["bob", "eve"]
+        assert client.listdir("..") == ["bob", "eve"]
