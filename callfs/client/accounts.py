@@ -148,8 +148,8 @@ class AccountMethods(BaseClient):
         """
         Add a user with an API key and a home directory.
 
-        :param restricted: whether only grants give the user access. By default, the server's setting
-            ``auth.restrict_new_users`` decides.
+        :param restricted: whether only grants give the user access. This is the default, except for an
+            administrator.
         :param quota: the limits, such as ``{"bytes": 2**30, "files": 1000}``.
         :param display_name: the name that the web UI shows, such as ``Zoë``.
         """

@@ -12,7 +12,6 @@ def apply_config(node: Node, config: Config) -> None:
     load_keys(node.keys, config)
     load_root_password(node.root_password, node.filesystem.users, config)
     node.filesystem.replace_users(configured_users(config), clean_up=not node.processes.is_worker)
-    node.filesystem.accounts.restricts_new_users = config.auth.restrict_new_users
     node.peer_clients.client.replace_secrets(config.auth.internal_proxy_secret)
     node.internal_secrets[:] = encode_secrets(config.auth.internal_proxy_secret)
     node.filesystem.replace_link_secrets(encode_secrets(config.auth.single_use_link_secret))

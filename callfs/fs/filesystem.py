@@ -51,7 +51,6 @@ class Filesystem:
     :param upload_store: the storage for resumable uploads on this node's disk.
     :param upload_expiry_seconds: see :class:`callfs.fs.uploads.unfinished.UnfinishedUploads`.
     :param max_keep_seconds: the value of ``limits.max_retention``.
-    :param restricts_new_users: the value of ``auth.restrict_new_users``.
     :param in_main_process: see :meth:`callfs.daemon.process_model.ProcessModel.procedure`.
     :param changes: the change feed.
     :param webhooks: the registry of webhooks.
@@ -82,7 +81,6 @@ class Filesystem:
         upload_store: IPartialUploadStore | None,
         upload_expiry_seconds: float,
         max_keep_seconds: int,
-        restricts_new_users: bool,
         in_main_process: Callable[[str, Procedure], Procedure],
         changes: ChangeFeed,
         webhooks: Webhooks,
@@ -113,7 +111,7 @@ class Filesystem:
         self.handles = handles
         self.thumbnails = thumbnails
         self.sync_targets = SyncTargets(context)
-        self.accounts = Accounts(context, self._forget_user, self.uploads.remove_expired_soon, restricts_new_users)
+        self.accounts = Accounts(context, self._forget_user, self.uploads.remove_expired_soon)
 
     async def _forget_user(self, user: str) -> None:
         await self.links.revoke_of(user)

@@ -36,7 +36,7 @@ class AccountContract(StoreTests):
             clock=reactor,
             token_bytes=secrets.token_bytes,
         )
-        return Accounts(context, lambda user: succeed(None), lambda: None, restricts_new_users=False)
+        return Accounts(context, lambda user: succeed(None), lambda: None)
 
     async def test_another_client_notices_each_change_to_an_account(self):
         accounts, skipped = self.accounts(), [0]

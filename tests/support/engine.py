@@ -111,7 +111,6 @@ def build_filesystem(*, link_secrets=(b"a secret of the links",), users=(), uplo
         upload_store=upload_store,
         upload_expiry_seconds=7 * DAY_SECONDS,
         max_keep_seconds=MAX_KEEP,
-        restricts_new_users=False,
         in_main_process=lambda name, handler: handler,
         changes=ChangeFeed(parts["metadata"], parts["clock"]),
         webhooks=None,

@@ -1,7 +1,7 @@
 """``callfs user``: manages users and their sign-in, in the metadata store or in the local configuration file."""
 
 from collections.abc import Sequence
-from contextlib import AbstractContextManager, closing, nullcontext, suppress
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import asdict, replace
 from typing import TYPE_CHECKING
 
@@ -9,7 +9,7 @@ import click
 
 from callfs.account_rules import MAX_PASSWORD_LENGTH, MIN_PASSWORD_LENGTH, check_name_form, is_name
 from callfs.cli.accounts.sign_in import display_name_option, invite, second_factor, sessions
-from callfs.cli.accounts.target import Target, UserChangeError, connected
+from callfs.cli.accounts.target import Target, connected
 from callfs.cli.administrator import server_options
 from callfs.cli.files.common import json_option, print_json, print_warning, printable
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure, format_error, hint, report_failures
@@ -94,7 +94,8 @@ def user() -> None:
 @click.option(
     "--restricted/--unrestricted",
     default=None,
-    help="Whether the user sees only their home and what is shared with them. Defaults to auth.restrict_new_users.",
+    help="By default, the user sees only their home and what is shared with them. An unrestricted user also reads "
+    "every other file that is not private, and creates entries in the root.",
 )
 @click.option(
     "--group",
@@ -126,9 +127,7 @@ def add(
     """
     Add each user NAME and print the new API key. With several names, each line has the name and then the key.
 
-    A stored user also gets the private directory /home/NAME. The user is added to the configuration file instead if
-    the local node is stopped or lacks auth.stored_users, unless auth.restrict_new_users is set, or --restricted,
-    --group, --password, --display-name or a quota is given.
+    The user gets the private directory /home/NAME, and exists on all nodes. The server must be running.
     """
     names = name  # the manual calls the argument NAME
 
@@ -145,22 +144,7 @@ def add(
         if display_name and len(names) > 1:
             raise UsageFailure("--display-name applies to one user; add the users one at a time")
         limits = parse_quota(quota, quota_files)
-        target = Target(server)
-        local = target.local
-        # A user in the configuration can't be restricted, and the daemon must know a user to store anything more.
-        is_plain = not (restricted or limits or groups or password or display_name)
-        is_plain = is_plain and local is not None and not local.config.auth.restrict_new_users
-        if local is not None and is_plain and not (local.config.auth.stored_users and target.is_running()):
-            for each in dict.fromkeys(names):
-                with failures.continuing(label(each)):
-                    warning = _reuse_warning(target, each)
-                    with _naming_advice(each):
-                        key = _add_to_file(target, local, each, admin)
-                    report(NewUser(user=each, key=key, home=None, warning=warning))
-            return
-        if restricted is None and not admin and local is not None and local.config.auth.restrict_new_users:
-            restricted = True  # the daemon may not have reloaded the setting yet
-        with target.client() as client:
+        with Target(server).client() as client:
             _check_group_names(groups)
             passwords = {each: _read_password(each) if password else None for each in dict.fromkeys(names)}
             for each, secret in passwords.items():
@@ -204,61 +188,17 @@ def _read_password(name: str) -> str:
     return password
 
 
-def _reuse_warning(target: Target, name: str) -> str | None:
-    """Return a warning if a running daemon knows a name that is about to be added to the configuration."""
-    if target.is_running():
-        with suppress(CallFSError), target.probe() as client:
-            client.shared(user=name)  # this fails for a name that was never used
-            return f"the user name {name} was used before, and inherits {_holdings(name)}"
-    return None
-
-
 def _holdings(name: str) -> str:
     return f"any files and grants of {name}; 'callfs access --user {name}' lists the grants"
 
 
-def _add_to_file(target: Target, local: LoadedConfig, name: str, is_admin: bool) -> str:
-    is_running, is_stored = target.is_running(), False
-    if is_running:
-        # The file can be changed even while the metadata is unavailable.
-        with suppress(CallFSError), target.probe() as client:
-            is_stored = not client.account(name).configured_keys
-    if is_stored:
-        raise UserChangeError(f"user {name} already exists; 'callfs user rotate {name}' generates a new key")
-    with closing(_open_file(local)) as file:
-        key = file.add(name, is_admin)
-    reason = "auth.stored_users is not set" if not local.config.auth.stored_users else "no daemon is running"
-    click.echo(f"Added {name} to the configuration file, because {reason}.", err=True)
-    return key
-
-
-def _open_file(local: LoadedConfig) -> UserFile:
+def _file_of(target: Target, name: str) -> UserFile | None:
+    """Return the local configuration file if it defines the user."""
+    if target.local is None or name not in target.local.config.auth.keys_by_user():
+        return None
     from callfs.cli.accounts.user_file import UserFile  # it needs the server's libraries
 
-    return UserFile(local)
-
-
-def _stores_users(local: LoadedConfig) -> bool:
-    return local.config.auth.stored_users or local.config.auth.restrict_new_users
-
-
-def _file_of(target: Target, name: str) -> UserFile | None:
-    """Return the local configuration file, unless the user is a stored one."""
-    local = target.local
-    if local is None:
-        return None
-    if name not in local.config.auth.keys_by_user():
-        if target.is_running():
-            # Without auth.stored_users, an unknown name fails in the same way whatever the state of the daemon.
-            expected = NotFound if _stores_users(local) else CallFSError
-            with suppress(expected), target.probe() as client:
-                if not client.account(name).configured_keys:
-                    return None
-        elif _stores_users(local):
-            raise UserChangeError(
-                f"there is no user {name} in the configuration; to change a stored user, start the daemon first"
-            )
-    return _open_file(local)
+    return UserFile(target.local)
 
 
 @user.command(epilog=STATUS_HELP)
@@ -397,12 +337,8 @@ def _local_accounts(target: Target, local: LoadedConfig) -> tuple[Sequence[Accou
             with target.probe() as client:
                 known = {each.user: each for each in client.accounts()}
         except CallFSError as error:
-            message = f"stored users cannot be listed: {format_error(error)}"
-            if _stores_users(local):
-                failure = CallFSError(message)
-            else:
-                click.echo(f"Warning: {message}", err=True)
-    elif _stores_users(local):
+            failure = CallFSError(f"stored users cannot be listed: {format_error(error)}")
+    else:
         click.echo("No daemon is running here, so stored users are not listed.", err=True)
     accounts = {name: each for name, each in known.items() if not each.configured_keys}
     for name, keys in auth.keys_by_user().items():

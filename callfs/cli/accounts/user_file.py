@@ -1,4 +1,4 @@
-"""Changes the users and API keys in a configuration file."""
+"""Rotates the keys of the users in a configuration file, and removes such users."""
 
 import fcntl
 import os
@@ -49,17 +49,6 @@ class UserFile:
     def close(self) -> None:
         """Unlock the file, which otherwise stays locked until the process exits."""
         os.close(self._lock)
-
-    def add(self, name: str, is_admin: bool) -> str:
-        """Add a user, and return their key."""
-        self._refuse_root_user(name)
-        if name in self.keys:
-            raise UserChangeError(f"user {name} already exists; 'callfs user rotate {name}' generates a new key")
-        self.keys[name] = key = new_key()
-        if is_admin:
-            self.admins.append(name)
-        self._write(name, key)
-        return key
 
     def rotate(self, name: str, now: bool) -> str:
         """Give a user a new key, and return it. Unless ``now`` is true, the previous key remains valid."""

@@ -154,7 +154,6 @@ class _Conversion:
             beside_listener(options.address or only_address(), old),
         )
         settings = member_settings(path, self._identity, old.backend.localfs_root_path, keeps_listener=True)
-        settings["auth.stored_users"] = True  # a user in this file would be unknown to the other nodes
         if old.server.acme_domains:
             settings["server.external_url"] = old.external_url  # the other nodes cannot derive it
         self._config = checks.converted_config(server, settings)

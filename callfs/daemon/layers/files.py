@@ -74,7 +74,6 @@ def build_files(
         upload_store=None if disk is None else disk.growing,
         upload_expiry_seconds=config.server.upload_expiry,
         max_keep_seconds=int(config.limits.max_retention),
-        restricts_new_users=config.auth.restrict_new_users,
         in_main_process=processes.procedure,
         changes=feed,
         webhooks=Webhooks(

@@ -62,7 +62,6 @@ class Accounts:
 
     :param revoke_links: revokes all links of a user, or raises.
     :param on_removed: called after a user was removed.
-    :param restricts_new_users: the value of ``auth.restrict_new_users``. A reload updates the attribute.
     :ivar groups: the management of groups.
     :ivar keys: the management of keys and sessions.
     """
@@ -72,9 +71,7 @@ class Accounts:
         context: FileContext,
         revoke_links: Callable[[str], Awaitable[None]],
         on_removed: Callable[[], None],
-        restricts_new_users: bool,
     ) -> None:
-        self.restricts_new_users = restricts_new_users
         self._context = context
         self._revoke_links = revoke_links
         self._on_removed = on_removed

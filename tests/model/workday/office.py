@@ -53,7 +53,7 @@ class Office:
         ann, ben, cat, eve = self.users
         self.unrestricted = [] if self.is_current else [eve, *self.random.sample([ben, cat], 1)]
         for user in self.users:
-            flags = [] if self.is_current or user in self.unrestricted else ["--restricted"]
+            flags = ["--unrestricted"] if user in self.unrestricted else []
             self.clients[user] = Caller(
                 self.daemon, user, self.cli(ADMIN, "user", "add", user, *flags).stdout.strip()
             )

@@ -52,7 +52,7 @@ class UserChange(JsonBody, frozen=True, kw_only=True):
 
 class UserOrder(UserChange, frozen=True, kw_only=True):
     """
-    A new user. With auth.restrict_new_users, is_restricted defaults to true, except for an administrator.
+    A new user. is_restricted defaults to true, except for an administrator.
 
     :param user: 1 to 64 of A-Z a-z 0-9 . _ @ -
     :param create_key: whether the user gets an API key. A person who only uses the web UI needs none.
@@ -150,7 +150,7 @@ class Accounts(Struct):
     """
     The users with their settings, sorted by name.
 
-    :param restrict_new_users: whether this node restricts a new user by default.
+    :param restrict_new_users: always true.
     """
 
     accounts: list[Account]
@@ -236,7 +236,7 @@ class UserResource:
     async def list_in_full(self, request: Request) -> Accounts:
         """List all users with their settings."""
         accounts = [self._describe(name, user) for name, user in (await self._accounts.all()).items()]
-        return Accounts(accounts, self._accounts.restricts_new_users)
+        return Accounts(accounts, restrict_new_users=True)
 
     @route(router, "/v1/users", methods=("POST",), access=Access.ADMIN, action="add users", status=201)
     @Operation("addUser", "users", errors=(409, 504, 507))
@@ -244,7 +244,7 @@ class UserResource:
         """Add a user with a key and a home directory."""
         record_subject(request, "user", body.user)
         if body.is_restricted is UNSET and body.is_admin is not True:
-            body = replace(body, is_restricted=self._accounts.restricts_new_users)
+            body = replace(body, is_restricted=True)
         await self._accounts.sessions.check_confirmed(request.principal)
         new = await self._accounts.add(
             body.user,
