@@ -33,6 +33,13 @@ NAMES["routes"] = {
 WITHDRAWN = set()
 """The metrics and events that the manual shows, but that are gone. The changelog has the upgrade step of each."""
 
+CHANGED_DEFAULTS = {
+    "server.max_upload_bytes",
+    "backend.inline_max_size",
+    "metadata_store.initial_keep",
+    "erasure.scrub_interval",
+}
+
 
 def released(kind):
     """Parametrize a test with every released name of one kind and its details."""
@@ -84,9 +91,9 @@ def test_the_signatures_of_the_client_can_be_inspected():
 
 
 def test_defaults():
-    """A configuration that omits a setting keeps its meaning."""
+    """A configuration that omits a setting keeps its meaning, except as the changelog says."""
     now, before = defaults(), {key: value for key, value in NAMES["defaults"].items() if key not in REMOVED}
-    assert {key: now[key] for key in before} == before
+    assert {key for key in before if now[key] != before[key]} == CHANGED_DEFAULTS
 
 
 @released("commands")

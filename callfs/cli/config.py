@@ -33,7 +33,6 @@ _TEMPLATE = """\
 server:
   # 127.0.0.1 accepts only local connections. Remote clients need HTTPS, which 'callfs setup' enables.
   listen_addr: "127.0.0.1:8443"
-  max_upload_bytes: 5TiB
 
 auth:
   api_key_users:
@@ -46,17 +45,10 @@ auth:
 
 backend:
   localfs_root_path: {root}
-  # Small files are stored in the metadata store, so include it in every backup.
-  inline_max_size: auto
 
 metadata_store:
+  # The metadata store also holds the content of small files, so include it in every backup.
   sqlite_path: {database}
-  # Applies only to a new store. Change it later with 'callfs policy set / --keep AGE'.
-  initial_keep: 7d
-
-erasure:
-  # All content is verified once in this interval, with or without erasure coding.
-  scrub_interval: 30d
 """
 
 
@@ -211,5 +203,8 @@ def show() -> None:
         source = sources.get("limits.memory", DEFAULT)
         sources["limits.memory"] = f"{source}; {budget.total_bytes // MIB}MiB on this machine"
     if loaded.config.backend.inline_max_size == AUTO:
-        sources["backend.inline_max_size"] += f"; {text_from_bytes(loaded.config.inline_max_bytes)} in effect"
+        source = sources.get("backend.inline_max_size", DEFAULT)
+        sources["backend.inline_max_size"] = (
+            f"{source}; {text_from_bytes(loaded.config.inline_max_bytes)} in effect"
+        )
     click.echo(render_config(loaded.config, sources), nl=False)

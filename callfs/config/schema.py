@@ -6,6 +6,7 @@ Each attribute is named after its key. Durations are in seconds, sizes are in by
 defaults. It has no API keys or secrets, so it does not pass validation.
 """
 
+import math
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, is_dataclass
 from operator import attrgetter
@@ -39,7 +40,7 @@ from callfs.config.secret import Secret
 from callfs.config.types import ListOf, MapOf, OneOrMore, Optional, ValueType
 from callfs.model import MAX_LINK_SECONDS
 
-KIB, MIB, GIB = 1024, 1024**2, 1024**3
+KIB, MIB, GIB, TIB = 1024, 1024**2, 1024**3, 1024**4
 AUTO = "auto"
 TRIAL = "server.trial"
 
@@ -114,7 +115,7 @@ class ServerConfig:
     trusted_proxies: Annotated[tuple[Network, ...], ListOf(NetworkAddress())] = ()
     min_free_bytes: Annotated[int, Size()] = GIB
     purge_below_bytes: Annotated[int | None, Optional(Size())] = None
-    max_upload_bytes: Annotated[int, Size(minimum=1)] = 10 * GIB
+    max_upload_bytes: Annotated[int, Size(minimum=1)] = 5 * TIB
     max_websocket_upload_bytes: Annotated[int, Size(minimum=1)] = 100 * MIB
     page: Flag = True
     upload_expiry: Seconds = 7 * 86400.0
@@ -211,7 +212,7 @@ class BackendConfig:
 
     default_backend: BackendName = "localfs"
     localfs_root_path: Annotated[Path | None, Optional(FilePath())] = Path("/var/lib/callfs")
-    inline_max_size: Annotated[int | str, SizeOr(AUTO)] = 0
+    inline_max_size: Annotated[int | str, SizeOr(AUTO)] = AUTO
     garbage_delay: Annotated[float, Duration(allow_zero=True)] = 3600.0
     tier_below_free: Annotated[int | None, Optional(Size())] = None
     s3_bucket_name: OptionalText = None
@@ -246,7 +247,7 @@ class MetadataStoreConfig:
     redis_ca_file: ReadableFile = None
     redis_db: Annotated[int, Integer(0, 65535)] = 0
     redis_key_prefix: Annotated[str, Text(empty=True)] = "callfs:"
-    initial_keep: Retention = 0.0
+    initial_keep: Retention = 7 * 86400.0
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -320,7 +321,7 @@ class ErasureConfig:
     chunk_size: Annotated[int, Size(minimum=1)] = 256 * KIB
     repair_delay: Seconds = 900.0
     scrub_rate: Annotated[int, Size(minimum=1)] = 32 * MIB
-    scrub_interval: Seconds = 86400.0
+    scrub_interval: Seconds = 30 * 86400.0
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -516,6 +517,11 @@ class Config:
         if self.ha.replication_enabled or self.metadata_path is None:
             return 0
         return 4 * KIB if self.raft_metadata else 16 * KIB
+
+    @property
+    def initial_keep_seconds(self) -> int:
+        """How long a new store keeps deleted entries. ``limits.max_retention`` also limits the default."""
+        return math.ceil(min(self.metadata_store.initial_keep, self.limits.max_retention))
 
     def data_paths(self) -> tuple[Path, ...]:
         """Return the local files and directories that hold data."""

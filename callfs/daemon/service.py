@@ -1,6 +1,5 @@
 """The service that starts a node, reloads its configuration and stops it."""
 
-import math
 import os
 import time
 from collections.abc import Callable, Mapping
@@ -448,7 +447,7 @@ class NodeService(Service):
             on_displaced=self._fail_running_node,
             has_data_directory=None if node.disk is None else node.disk.presence.check,
             zone=self._config.instance_discovery.zone,
-            initial_keep=math.ceil(self._config.metadata_store.initial_keep),
+            initial_keep=self._config.initial_keep_seconds,
             report=report,
             saves_writes=self._config.raft_metadata and self._config.erasure.repair_delay >= ALIVE_SECONDS,
             may_be_behind=lambda: node.clock_watch.may_be_behind,

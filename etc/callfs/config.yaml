@@ -54,8 +54,7 @@ server:
   #min_free_bytes: 1GiB
   # The oldest history is purged early while free disk space is below this; twice min_free_bytes by default
   #purge_below_bytes: null
-  # 10GiB if omitted
-  max_upload_bytes: 5TiB
+  #max_upload_bytes: 5TiB
   #max_websocket_upload_bytes: 100MiB
   #page: true   # serve the web UI at /
   #upload_expiry: 7d   # lifetime of resumable uploads
@@ -132,9 +131,9 @@ backend:
   #default_backend: localfs
   # The data directory; created if missing
   #localfs_root_path: /var/lib/callfs
-  # New files up to this size are stored inline in the metadata store; at most 64KiB. The default, 0, disables it.
+  # New files up to this size are stored inline in the metadata store; at most 64KiB. 0 disables it.
   # auto is 16KiB with SQLite, 4KiB with Raft, and 0 with PostgreSQL, Redis or ha.replication_enabled.
-  inline_max_size: auto
+  #inline_max_size: auto
   # Delay before the S3 objects and shards of a deleted or replaced file are removed. With PostgreSQL or Redis, it
   # also applies to replaced files on the disk, and must cover the time that a failover or restore can lose.
   #garbage_delay: 1h
@@ -177,8 +176,8 @@ metadata_store:
   #redis_ca_file: null
   #redis_db: 0
   #redis_key_prefix: "callfs:"
-  # How long a new, empty store keeps deleted entries. `callfs config init` writes 7d.
-  #initial_keep: 0s
+  # How long a new, empty store keeps deleted entries
+  #initial_keep: 7d
 
 # Metadata replicated among the nodes with Raft
 raft:
@@ -252,8 +251,8 @@ erasure:
   #repair_delay: 15m
   # Periodic verification of all data on disk, in bytes per second
   #scrub_rate: 32MiB
-  # The interval between the starts of two passes. The default is 24h.
-  scrub_interval: 30d
+  # The interval between the starts of two passes
+  #scrub_interval: 30d
 
 integrity:
   # Verify content against its checksums as it is read

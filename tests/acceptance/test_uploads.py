@@ -92,7 +92,7 @@ def test_refused_at_the_beginning(alice: Client, bob: Client, home: str) -> None
         create(alice, 1, path=f"{home}/there/below").refused(412, "PRECONDITION_FAILED"),
         create(alice, 1, {"If-Match": '"other"'}, path=f"{home}/there").refused(412, "PRECONDITION_FAILED"),
         create(bob, 1, path=f"{home}/there", overwrite="true").refused(403, "PERMISSION_DENIED"),
-        create(alice, 1 << 40, path=f"{home}/f").refused(413, "PAYLOAD_TOO_LARGE"),
+        create(alice, 1 << 43, path=f"{home}/f").refused(413, "PAYLOAD_TOO_LARGE"),
         create(alice, 1, {"Tus-Resumable": "0.2.2"}, path=f"{home}/f").refused(412, "PRECONDITION_FAILED"),
         create(alice, 1, {"Upload-Metadata": "path %"}).refused(400, "BAD_REQUEST"),
         create(alice, 1, {"Upload-Length": "many"}, path=f"{home}/f").refused(400, "BAD_REQUEST"),
@@ -150,7 +150,7 @@ def test_length_that_comes_later(alice: Client, home: str, daemon: Daemon) -> No
         assert (answer["Upload-Defer-Length"], answer.get("Upload-Length")) == ("1", None)
         assert add(alice, url, int(answer["Upload-Offset"]), [part]).status == 204
     assert alice.head(f"{home}/f").status == 404
-    for length, status in ((len(CONTENT) - 1, 400), (1 << 40, 413)):
+    for length, status in ((len(CONTENT) - 1, 400), (1 << 43, 413)):
         assert add(alice, url, len(CONTENT), b"", {"Upload-Length": str(length)}).status == status
     last = {"Upload-Length": str(len(CONTENT))}
     assert add(alice, url, len(CONTENT), b"", last)["ETag"] == alice.head(f"{home}/f")["ETag"]

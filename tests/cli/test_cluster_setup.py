@@ -466,12 +466,12 @@ def test_an_interrupted_init_can_be_repeated(node):
         assert "has 1 voter" in node.log.read_text()
 
 
-def test_only_a_new_configuration_gets_inline_files(node, tmp_path):
+def test_inline_files_stay_off_if_the_owner_chose_that(node, tmp_path):
     assert callfs("cluster", "init", *node.options, "--no-start").exit_code == 0
     assert node.config.inline_max_bytes == 4096
     old = Node(tmp_path / "old")
     callfs("config", "init", "--directory", old.directory)
-    old.file.write_text(old.file.read_text().replace("  inline_max_size: auto\n", ""))
+    old.file.write_text(old.file.read_text().replace("backend:\n", "backend:\n  inline_max_size: 0\n"))
     assert callfs("cluster", "init", *old.options, "--no-start").exit_code == 0
     assert old.config.inline_max_bytes == 0
 

@@ -31,7 +31,7 @@ class TestShown:
         tree = yaml.safe_load(render_config(folder.load(CALLFS_SERVER__READ_TIMEOUT="90").config))
         assert set(by_key(tree)) == set(VALUE_TYPES)
         assert tree["server"]["read_timeout"] == "90s"
-        assert tree["server"]["max_upload_bytes"] == "10GiB"
+        assert tree["server"]["max_upload_bytes"] == "5TiB"
 
     def test_sources(self, folder: Folder) -> None:
         """Each value has its source behind it: default, file and line, or variable."""
@@ -114,8 +114,7 @@ class TestSample:
         tree = yaml.safe_load(re.sub(r"^( *)#(\w+:)", r"\1\2", SAMPLE.read_text(), flags=re.MULTILINE))
         sampled = by_key(tree)
         assert list(sampled) == list(VALUE_TYPES)
-        new = {"backend.inline_max_size": "auto", "erasure.scrub_interval": 30 * 86400}  # as in every new one
-        default = dict(Config().items()) | new | {"server.max_upload_bytes": 5 << 40}
+        default = dict(Config().items())
         for key, value in sampled.items():
             parsed = VALUE_TYPES[key].read(key, value, Origin("sample", Path(), read_value))
             assert parsed == default[key] or (parsed is None and not default[key]), key

@@ -22,7 +22,7 @@ class TestFindingTheFile:
         assert loaded.config.metadata_store.type == "sqlite"
         assert loaded.config.backend.localfs_root_path == Path("/var/lib/callfs")
         assert loaded.config.server.read_timeout == 30.0
-        assert loaded.config.server.max_upload_bytes == 10 * 1024**3
+        assert loaded.config.server.max_upload_bytes == 5 * 1024**4
 
     @pytest.mark.parametrize("name", ["config.yaml", "config.yml", "config.json", "etc/callfs/config.yaml"])
     def test_known_names(self, folder: Folder, name: str) -> None:
@@ -422,3 +422,13 @@ def test_secrets_do_not_print(folder: Folder) -> None:
         assert value not in repr(config)
         assert value not in f"{config.auth.keys_by_user()} {config.auth.internal_proxy_secret[0]}"
         assert value in config.secrets()
+
+
+def test_default_paths_are_beside_the_configuration(folder):
+    config = folder.load("log: {}").config
+    assert config.metadata_store.sqlite_path == folder.path / "callfs.sqlite3"
+    assert config.raft.data_dir == folder.path / "raft"
+
+
+def test_the_maximum_retention_limits_the_default_of_a_new_store(folder):
+    assert folder.load("limits: {max_retention: 2d}").config.initial_keep_seconds == 2 * 86400

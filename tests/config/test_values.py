@@ -475,7 +475,7 @@ def test_every_duration_doubts_a_number_in_its_customary_unit(key):
 
 def test_a_missing_unit_is_named_as_the_cause_of_a_conflict(folder):
     with pytest.raises(ConfigurationError, match=r"must not exceed.*limits\.max_retention: 30 means seconds"):
-        folder.load("{limits: {max_retention: 30}, metadata_store: {initial_keep: 7d}}")
+        folder.load("{limits: {max_retention: 30}, metadata_store: {initial_keep: 8d}}")
     assert "write 48h for hours" in doubts_about("integrity.max_backup_age", 48)[0]
 
 

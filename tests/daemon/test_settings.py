@@ -27,11 +27,11 @@ def test_values_other_than_the_defaults(tmp_path):
     ],
 )
 def test_automatic_inline_size(tmp_path, settings, size):
-    unset = Folder(tmp_path).load(settings).config
-    automatic = Folder(tmp_path).load(settings, CALLFS_BACKEND__INLINE_MAX_SIZE="auto").config
-    assert (engine_settings(unset).inline_max_size, engine_settings(automatic).inline_max_size) == (0, size)
-    assert reloadable_changes(unset, automatic).after_restart == ("backend.inline_max_size",)
-    assert shared_settings(automatic)["backend.inline_max_size"] == "auto"
+    automatic = Folder(tmp_path).load(settings).config
+    off = Folder(tmp_path).load(settings, CALLFS_BACKEND__INLINE_MAX_SIZE="0").config
+    assert (engine_settings(off).inline_max_size, engine_settings(automatic).inline_max_size) == (0, size)
+    assert reloadable_changes(off, automatic).after_restart == ("backend.inline_max_size",)
+    assert shared_settings(off)["backend.inline_max_size"] == "0"
 
 
 ROOT = {"CALLFS_ROOT_USER": "app", "CALLFS_ROOT_PASSWORD": "the-root-password-0123"}

@@ -142,8 +142,9 @@ class Daemon:
                 "single_use_link_secret": self.link_secret,
             },
             "metrics": {"listen_addr": f"{self.host}:{self.metrics_port}"},
-            "backend": {"localfs_root_path": str(self.root)},
-            "metadata_store": {"sqlite_path": str(self.database)},
+            # Many tests examine the blob of a small file, or expect a deletion to remove it.
+            "backend": {"localfs_root_path": str(self.root), "inline_max_size": 0},
+            "metadata_store": {"sqlite_path": str(self.database), "initial_keep": 0},
             "instance_discovery": {"instance_id": "node-1"},
         }
 

@@ -153,8 +153,7 @@ class NodeFiles:
                 f"{self.path} already has Raft settings, so nothing was changed. Remove them, or "
                 "follow 'Set up a cluster manually' in the manual's cluster guide"
             )
-        del tree["auth"]["api_key_users"], tree["auth"]["admins"], tree["backend"]["inline_max_size"]
-        del tree["erasure"]
+        del tree["auth"]["api_key_users"], tree["auth"]["admins"]
         for section, values in old.items():
             tree.setdefault(section, {}).update(values or {})
 

@@ -1,6 +1,5 @@
 """Builds a new metadata store from the rows of a damaged database, a backup, and the labels of the blobs."""
 
-import math
 import secrets
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
@@ -154,7 +153,7 @@ class Salvage:
         remains, now = self._remains, self._environment.now()
         finder = ContentFinder(remains, self._own, self._disks, backup)
         tree = SalvagedTree(remains, finder, now, self._lose)
-        initial_keep = math.ceil(self._config.metadata_store.initial_keep)
+        initial_keep = self._config.initial_keep_seconds
         fingerprints = {number: key.fingerprint for number, key in self._keys.confirmed.items()}
         await self._environment.in_thread(tree.build, initial_keep, keeps_writers, fingerprints)
         nodes = (

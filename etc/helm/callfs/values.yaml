@@ -145,15 +145,7 @@ shutdown:
 
 # Further settings; see docs/reference/configuration.rst. The schema refuses the settings that the chart manages, and
 # secrets, which belong in extraEnv. A node checks the values when it starts.
-config:
-  server:
-    max_upload_bytes: 5TiB
-  backend:
-    inline_max_size: auto
-  metadata_store:
-    initial_keep: 7d
-  erasure:
-    scrub_interval: 30d
+config: {}
 
 # Additions to the pod, in the syntax of Kubernetes. Mount volumes outside of /etc/callfs.
 extraEnv: []
