@@ -26,7 +26,7 @@ RESERVED = re.compile(
     r"""
     (raft|ha|instance_discovery)\..* | .*listen_addr
     | server\.(protocol|external_url|cert_file|key_file|acme_.*|enable_quic|shutdown_timeout|trusted_proxies)
-    | auth\.(root_user|stored_users) | s3\.buckets | metadata_store\.(type|sqlite_path|redis_(?!key_prefix).*)
+    | auth\.root_user | s3\.buckets | metadata_store\.(type|sqlite_path|redis_(?!key_prefix).*)
     | backend\.(default_backend|localfs_root_path|internal_proxy_.*)
     | backend\.s3_(bucket_name|endpoint|region|key_prefix|labels)
     """,

@@ -41,7 +41,6 @@ auth:
   internal_proxy_secret: {internal}
   single_use_link_secret: {link}
   key_secret: {key_secret}
-  stored_users: true
 
 backend:
   localfs_root_path: {root}

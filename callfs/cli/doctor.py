@@ -45,10 +45,9 @@ from callfs.jobs.health.store import (
 from callfs.metadata.go_server import GoServerDatabase
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.encryption import encryption_of
-from callfs.model import Inode, Instance, LocalPlacement, S3Placement
+from callfs.model import Instance, LocalPlacement, S3Placement
 from callfs.paths import ROOT
 from callfs.runtime.quantities import count_text
-from callfs.sharing import is_explicit
 from callfs.storage.cluster_state import with_omitted_heartbeat
 from callfs.storage.context import MICROSECONDS
 from callfs.storage.finding_codes import Code, Kind, Subject, about
@@ -116,7 +115,7 @@ def doctor() -> None:
                 checksums += await check_local_checksums(config, store)
                 history += await describe_history(store, reactor, wall_clock())
                 (root,) = await store.get_chain(ROOT)
-                history += check_encryption(config, encryption_of(root)) + check_sharing(config, root)
+                history += check_encryption(config, encryption_of(root))
             except (CallFSError, StartupError) as error:
                 warnings.append(str(error))
                 is_go_server = isinstance(error, GoServerDatabase)
@@ -142,15 +141,6 @@ def doctor() -> None:
             raise CommandFailed(count_text(len(problems), "finding"))
 
     run_with_store("doctor", job, read_only=True)
-
-
-def check_sharing(config: Config, root: Inode) -> list[Finding]:
-    """Recommend explicit sharing to a node that serves SFTP."""
-    if not config.sftp.listen_addr or is_explicit([root]):
-        return []
-    text = "SFTP clients that copy modes, such as scp -p, can open private entries and close shared ones"
-    step = "unless scripts rely on that, run callfs policy set / --sharing explicit"
-    return [Finding(Code.SHARING_NOT_EXPLICIT, about(Kind.SHARING), text, step, is_advisory=True)]
 
 
 def check_history_protection(config: Config) -> list[Finding]:

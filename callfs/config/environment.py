@@ -8,6 +8,7 @@ from callfs.config.schema import VALUE_TYPES
 from callfs.config.sources import Origin, RawText, RawValue
 from callfs.config.types import MapOf
 from callfs.config.unknown_keys import unknown_variable
+from callfs.migrations.config import REMOVED
 
 PREFIX = "CALLFS_"
 IGNORED_PREFIXES = ("CALLFS_TEST_", "CALLFS_CLIENT_", "CALLFS_IMPORT_", "CALLFS_JOIN_")
@@ -95,11 +96,12 @@ def variable_name(key: str) -> str:
 
 
 _BY_VARIABLE = {variable_name(key): key for key in VALUE_TYPES} | SHORT_NAMES
+_REMOVED_BY_VARIABLE = {variable_name(key): key for key in REMOVED}
 
 
 def _target(stem: str) -> tuple[str, str | None] | None:
     """Return the full key that a variable sets and, for a map entry, the entry's name."""
-    if key := _BY_VARIABLE.get(stem):
+    if key := _BY_VARIABLE.get(stem) or _REMOVED_BY_VARIABLE.get(stem):
         return key, None
     for variable, key in _BY_VARIABLE.items():
         name = stem.removeprefix(variable + "__")

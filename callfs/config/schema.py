@@ -104,7 +104,6 @@ class ServerConfig:
     acme_listen_addr: Annotated[str, ListenAddress()] = ":80"
     hsts: Annotated[str, TRANSPORT_SECURITY] = "max-age=31536000"
     cors_origins: Annotated[tuple[str, ...], ListOf(ORIGIN)] = ()
-    strict_paths: Flag = False
     enable_quic: Flag = False
     quic_listen_addr: Annotated[str, Address(host_needed=False)] = ":8443"
     read_timeout: Seconds = 30.0
@@ -165,8 +164,6 @@ class AuthConfig:
     internal_proxy_secret: Annotated[Keys, Optional(OneOrMore(SecretText(bearer=True)), empty_value=())] = ()
     single_use_link_secret: Annotated[Keys, Optional(OneOrMore(SecretText()), empty_value=())] = ()
     key_secret: Annotated[Keys, Optional(OneOrMore(SecretText()), empty_value=())] = ()
-    stored_users: Flag = False
-    restrict_new_users: Flag = False
     oidc: OidcConfig = field(default_factory=OidcConfig)
 
     def keys_by_user(self) -> dict[str, Keys]:

@@ -8,7 +8,6 @@ from callfs.config.display import revealed_value
 from callfs.config.schema import VALUE_TYPES, Config
 
 _PREFIXES = (
-    "server.strict_paths",
     "auth.",
     "backend.default_backend",
     "backend.inline_max_size",

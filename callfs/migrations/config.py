@@ -1,8 +1,8 @@
 """
 Converts configurations and key files, so that every file with which 0.7.0 served still starts a node.
 
-A refusal would let a package upgrade stop the server. The conversions therefore happen in memory, keep the meaning,
-and never rewrite a file. Each has a note that says how to update the file, which the node logs as a warning.
+A refusal would let a package upgrade stop the server. The conversions therefore happen in memory, and never rewrite
+a file. A note says how to update the file, and the node logs it as a warning.
 
 To remove a setting, add it to :data:`REMOVED`. To rename or restrict one, add a function to ``_CONVERSIONS``.
 """
@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from callfs.config.scalars import FilePath
+from callfs.config.scalars import Boolean, FilePath
 from callfs.config.schema import VALUE_TYPES
 from callfs.config.sources import ConfigurationError, Origin, Problem, RawValue
 from callfs.config.types import ListOf, Optional, ValueType
@@ -22,8 +22,38 @@ from callfs.runtime.file_status import exists
 Values = Mapping[str, RawValue]
 """The unparsed values of the file and the environment, by full key."""
 
-REMOVED = {"erasure.shard_path": "has no effect, because shards are stored alongside the other blobs; remove it"}
-"""The settings that a file may still have, each with its note. The conversions see them before they are dropped."""
+
+class Removed(NamedTuple):
+    """
+    A setting that no longer exists.
+
+    :param note: what happens instead, and what replaces the setting.
+    :param is_always_on: whether it was a flag whose ``true`` is now the only behavior, and so needs no note.
+    """
+
+    note: str
+    is_always_on: bool = False
+
+
+REMOVED = {
+    "server.strict_paths": Removed(
+        "has no effect, because an HTTP path with a '..' segment is always refused; remove it, and let the client "
+        "resolve such paths",
+        is_always_on=True,
+    ),
+    "auth.stored_users": Removed(
+        "has no effect, because 'callfs user add' always creates a stored user; remove it, and write any user who "
+        "belongs in the configuration into auth.api_key_users",
+        is_always_on=True,
+    ),
+    "auth.restrict_new_users": Removed(
+        "has no effect, because new users see only their home and what is shared with them; remove it, and use "
+        "'callfs grant' or 'callfs user add --unrestricted'",
+        is_always_on=True,
+    ),
+    "erasure.shard_path": Removed("has no effect, because shards are stored alongside the other blobs; remove it"),
+}
+"""The settings that a file or the environment may still have. The conversions see them before they are dropped."""
 
 
 class Change(NamedTuple):
@@ -31,7 +61,8 @@ class Change(NamedTuple):
     The conversion of one setting.
 
     :param value: its new value, or ``None`` to unset it.
-    :param note: what was assumed, and how to update the configuration. It never contains a secret.
+    :param note: what was assumed, and how to update the configuration. It never contains a secret. It is empty
+        if the setting asked for what now always happens.
     """
 
     key: str
@@ -40,12 +71,13 @@ class Change(NamedTuple):
 
 
 def convert_values(values: Values) -> tuple[Values, list[str]]:
-    """Return the values as this version spells them, and a note for each change."""
+    """Return the values as this version spells them, and the notes about the changes."""
     converted, notes = dict(values), []
     for conversion in _CONVERSIONS:
         for key, value, note in list(conversion(converted)):
             old = converted.pop(key, None)
-            notes.append(str(Problem(key, note, "" if old is None else str(old.origin))))
+            if note:
+                notes.append(str(Problem(key, note, "" if old is None else str(old.origin))))
             if value is not None:
                 converted[key] = value
     return converted, notes
@@ -81,7 +113,17 @@ def _is_literal(path: object, origin: Origin) -> bool:
 
 
 def _removed_settings(values: Values) -> Iterator[Change]:
-    return (Change(key, None, note) for key, note in REMOVED.items() if key in values)
+    for key, removed in REMOVED.items():
+        if key in values:
+            is_satisfied = removed.is_always_on and _is_true(key, values[key])
+            yield Change(key, None, "" if is_satisfied else removed.note)
+
+
+def _is_true(key: str, raw: RawValue) -> bool:
+    try:
+        return bool(Boolean().read(key, raw.value, raw.origin))
+    except ConfigurationError:
+        return False
 
 
 _CONVERSIONS: tuple[Callable[[Values], Iterator[Change]], ...] = (_literal_directories, _removed_settings)

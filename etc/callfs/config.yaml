@@ -34,8 +34,6 @@ server:
   #hsts: max-age=31536000
   # Origins allowed to call the API from a browser (CORS)
   #cors_origins: []
-  # Refuse paths with a ".." segment instead of resolving them. Turn it on if an application builds paths from names.
-  #strict_paths: false
   # Serve HTTP/3 over UDP in addition to HTTPS
   #enable_quic: false
   #quic_listen_addr: ":8443"
@@ -87,10 +85,6 @@ auth:
   # The secret from which S3 secret keys and webhook secrets are derived; a list during rotation. Without it, S3 keys
   # cannot be created and webhooks use single_use_link_secret.
   #key_secret: null
-  # Whether 'callfs user add' stores new users in the metadata, for all nodes, instead of in this file
-  #stored_users: false
-  # Recommended: new users see only their home and what is shared with them, unless they are added with --unrestricted
-  #restrict_new_users: false
   # Sign in to the web UI with OpenID Connect. Register server.external_url, followed by /, as the redirect URI.
   #oidc:
     #issuer: null

@@ -99,12 +99,11 @@ def household(request, start_daemon, tmp_path, needs_root):
         disk = stack.enter_context(closing(SmallDisk(tmp_path / "disk", disk_bytes)))
         settings = {
             "server": {"workers": 1, "min_free_bytes": "20MiB", "purge_below_bytes": "26MiB"},
-            "auth": {"stored_users": True},
             "backend": {"localfs_root_path": str(disk.folder / "data"), "inline_max_size": "auto"},
             "metadata_store": {"sqlite_path": str(disk.folder / "callfs.sqlite3"), "initial_keep": "7d"},
             "limits": ROOMY_LIMITS,
         }
-        settings = merged(settings, yaml.safe_load(block("home-server", "restrict_new_users")))
+        settings = merged(settings, yaml.safe_load(block("home-server", "protect_fresh_history")))
         launcher = (sys.executable, "-m", "tests.model.workday.server")
         yield Household(start_daemon(settings, wrapper=disk.wrapper, launcher=launcher), stack, quota_bytes)
 

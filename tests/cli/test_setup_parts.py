@@ -13,7 +13,7 @@ from callfs.cli.setup.questions import is_good_self_signed
 from callfs.cli.setup.settings import ACME, FILES, Answers, changed_history, changed_settings
 from callfs.cli.tls import self_signed_pair
 from callfs.client import InvalidLogin, servers
-from callfs.config.schema import AuthConfig, BackendConfig, Config, LimitsConfig, ServerConfig
+from callfs.config.schema import BackendConfig, Config, LimitsConfig, ServerConfig
 from callfs.config.secret import Secret
 from callfs.runtime.certificates import CertificateAuthority, certificate_pem, general_name, generate_key, key_pem
 from tests.support.disk_calls import DiskCalls
@@ -23,8 +23,8 @@ HOST, WEEK = "files.example.org", 7 * 86_400
 
 
 def changes(answers, **server):
-    auth, limits = AuthConfig(restrict_new_users=True), LimitsConfig(protect_fresh_history=True)
-    return changed_settings(Config(server=ServerConfig(**server), auth=auth, limits=limits), answers)
+    limits = LimitsConfig(protect_fresh_history=True)
+    return changed_settings(Config(server=ServerConfig(**server), limits=limits), answers)
 
 
 def test_a_forwarded_port_and_further_names_stay():

@@ -2,6 +2,7 @@
 
 import pytest
 
+from callfs.config.environment import variable_name
 from callfs.config.files import read_file
 from callfs.config.merge import flatten_tree
 from callfs.config.sources import Origin
@@ -53,3 +54,22 @@ def test_each_converted_file_is_named_once(folder, encoding):
 def test_damaged_utf_16_is_refused(folder):
     folder.write("config.yaml", "log: {}".encode("utf-16")[:-1])
     assert "save it as UTF-8" in folder.problem()
+
+
+REPLACEMENTS = {
+    "server.strict_paths": "let the client resolve",
+    "auth.stored_users": "auth.api_key_users",
+    "auth.restrict_new_users": "--unrestricted",
+}
+
+
+@pytest.mark.parametrize("key", REPLACEMENTS)
+@pytest.mark.parametrize("value", ["true", "false", "[nonsense]"])
+def test_a_removed_flag_gets_a_note_unless_it_asks_for_the_only_behavior(folder, key, value):
+    section, name = key.split(".")
+    for loaded in (
+        folder.load(f"{section}: {{{name}: {value}}}"),
+        folder.load("{}", **{variable_name(key): value}),
+    ):
+        assert loaded.warnings == ()
+        assert [REPLACEMENTS[key] in note for note in loaded.conversions] == ([] if value == "true" else [True])

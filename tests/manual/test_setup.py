@@ -57,7 +57,8 @@ def test_wrong_answers_change_nothing(node):
     before, nightly = node.run(STATE), f"{SELF_SIGNED} --backup-dir /srv/backups"
     for command, status, message in (
         ("callfs setup", 2, "specify --host"),
-        (SETUP, 2, "specify --certificate"),
+        (f"{SETUP} --sharing explicit", 2, "specify --certificate"),
+        (f"{nightly} --sharing modes", 2, "'callfs put --private'"),
         (SELF_SIGNED, 2, "specify --backup-dir DIR or --no-backup"),
         ("callfs setup --host localhost --certificate self-signed", 2, "specify --password-file"),
         (f"{SELF_SIGNED.replace('--yes', '')} --no-backup", 2, "specify --yes"),
@@ -93,9 +94,9 @@ def test_wrong_answers_change_nothing(node):
     assert 'server.listen_addr: ":443"' in node.run(f"{SELF_SIGNED} --backup-dir /srv/backups --dry-run")
     assert node.run(STATE) == before
 
-    node.write("/etc/default/callfs", "# a comment\nCALLFS_AUTH__RESTRICT_NEW_USERS='false'\n")
+    node.write("/etc/default/callfs", "# a comment\nCALLFS_SERVER__LISTEN_ADDR='127.0.0.1:8443'\n")
     node.write("/etc/systemd/system/callfs.service.d/own.conf", "[Service]\nEnvironmentFile=-/etc/default/callfs\n")
-    fail(node, f"{SELF_SIGNED} --no-backup", 1, "CALLFS_AUTH__RESTRICT_NEW_USERS overrides auth.restrict_new_users")
+    fail(node, f"{SELF_SIGNED} --no-backup", 1, "CALLFS_SERVER__LISTEN_ADDR overrides server.listen_addr")
     node.configure({"instance_discovery": {"peer_endpoints": {"other": "https://127.0.0.2"}}})
     fail(node, SELF_SIGNED, 1, "part of a cluster")
 
@@ -104,7 +105,7 @@ def test_a_terminal_asks_again(node):
     occupy(node, 443)
     password = "correct horse battery"
     answers = ["missing.example.org", "Files.Example.org.", "443", "8443", "other", "self-signed", "short", "short"]
-    answers += [password, password, "backups", "none", "", "", "", "", "https://127.0.0.1:1/secret", "y", "n"]
+    answers += [password, password, "backups", "none", "", "", "", "https://127.0.0.1:1/secret", "y", "n"]
     before = node.run(STATE)
     assert node.attempt("on-terminal callfs setup", typed="\n".join([*answers, "n"]))
     assert node.output.count("Error: ") == 6
@@ -112,12 +113,11 @@ def test_a_terminal_asks_again(node):
     kept = node.read("/run/callfs-setup.answers")
     assert (password in kept, "secret" in kept) == (False, False)
     fail(node, "callfs setup --yes", 2, "specify --host")
-    session = node.run("on-terminal callfs setup", typed="\n".join([*[""] * 3, password, password, *[""] * 8, "y"]))
+    session = node.run("on-terminal callfs setup", typed="\n".join([*[""] * 3, password, password, *[""] * 7, "y"]))
     assert ("sftp://files.example.org:2022" in session, "S3 API is at" in session) == (True, False)
     assert not node.path("/run/callfs-setup.answers").exists()
     assert "https://files.example.org:8443/. Sign in" in session
     assert "There are no nightly backups" in session
-    assert "explicit" in node.run("callfs policy show /")
     assert yaml.safe_load(node.read("/etc/callfs/config.yaml"))["limits"]["protect_history_for"] == "7d"
     assert "Nothing to change." in node.run("on-terminal callfs setup", typed="\n" * 6)
     fail(node, "callfs setup --yes --protect-history-for 7", 2, "is not a duration")
@@ -155,7 +155,7 @@ def test_an_existing_server_keeps_what_it_has(node):
     directory = "/srv/a \"b\" 100% $HOME \\n 'é'"
     node.write("/run/directory", directory)
     command = f'SUDO_USER=ann {SETUP} {write_pair(node, "/opt/own")} --backup-dir "$(cat /run/directory)"'
-    assert "use --server local" in node.run(f"CALLFS_AUTH__RESTRICT_NEW_USERS=true {command}")
+    assert "use --server local" in node.run(f"CALLFS_LIMITS__PROTECT_FRESH_HISTORY=true {command}")
 
     after = node.path(CONFIG).read_bytes().decode()
     assert after.count("\n") == after.count("\r\n")
@@ -164,7 +164,6 @@ def test_an_existing_server_keeps_what_it_has(node):
         "limits: {auth_failures: 20}  # by hand",
     ]
     assert yaml.safe_load(after)["limits"] == {"auth_failures": 20, "protect_fresh_history": True}
-    assert yaml.safe_load(after)["auth"]["restrict_new_users"] is True
     assert node.run(f"stat -c '%a %U %G' {CONFIG}") == "640 root callfs\n"
     policy = node.run(
         'curl -fsS --cacert /opt/own.crt -H "Authorization: Bearer $KEY" \\\nhttps://files.example.org/v1/policy/'
@@ -263,27 +262,16 @@ def test_a_failed_undo_does_not_stop_the_others(node):
 
 
 def test_the_running_node_must_have_the_settings(node):
-    def run_with(settings):
-        node.configure(settings)
-        node.run("systemctl restart callfs")
-
-    def is_restricted(user):
-        return json.loads(node.run(f"callfs user add {user} >/dev/null; callfs user list --json | grep {user}"))[
-            "is_restricted"
-        ]
-
     node.run(f"{SELF_SIGNED} --no-backup")
     wanted = node.read(CONFIG)
-    for stale in ({"server": {"external_url": "https://old.example.org"}}, {"auth": {"restrict_new_users": False}}):
-        run_with(stale)
-        node.write(CONFIG, wanted)
-        assert "Restart the service" in node.run("callfs setup --yes")
-    assert is_restricted("ann")
+    node.configure({"server": {"external_url": "https://old.example.org"}})
+    node.run("systemctl restart callfs")
+    node.write(CONFIG, wanted)
+    assert "Restart the service" in node.run("callfs setup --yes")
 
-    run_with({"auth": {"restrict_new_users": False}})
-    output = node.run(f"{on_first(node, 'reload', 'exit')} callfs setup --yes")
+    output = node.run(f"{on_first(node, 'reload', 'exit')} callfs setup --yes {write_pair(node, '/opt/own')}")
     assert ("Reload the service" in output, "the reload has not taken effect" in output) == (True, True)
-    assert is_restricted("bob")
+    node.run("curl -fsS --cacert /opt/own.crt https://files.example.org/health/ready")
     node.configure({"limits": {"protect_fresh_history": False}})
     assert "Restart the service" in node.run("callfs setup --dry-run"), "its reload could not be verified"
 

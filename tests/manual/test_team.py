@@ -26,7 +26,7 @@ def add_people(machine):
 def test_set_up_a_team(new_machine):
     """A share, a limited key and a removal take effect on another Raft node. The user has no configuration."""
     machine = new_machine()
-    machine.run("export CALLFS_AUTH__RESTRICT_NEW_USERS=true CALLFS_LIMITS__PROTECT_FRESH_HISTORY=true")
+    machine.run("export CALLFS_LIMITS__PROTECT_FRESH_HISTORY=true")
     start_on_one_machine(machine)
     configuration = machine.read("node-1/config.yaml")
     machine.run('echo "$KEY" | callfs login "$BASE"')
@@ -58,7 +58,7 @@ def test_set_up_a_team(new_machine):
 def test_a_working_day(server):
     """Two people edit one document in turn, the share is renamed, and a rollback restores the morning's state."""
     configured = yaml.safe_load(server.read(CONFIG))
-    assert merged(configured, yaml.safe_load(block("home-server", "restrict_new_users"))) == configured
+    assert merged(configured, yaml.safe_load(block("home-server", "protect_fresh_history"))) == configured
     server.run(block("home-server", "callfs mkdir"))
     keys = {name: server.run(f"callfs key create --user {name}").strip() for name in ("alice", "bob", "erin")}
 

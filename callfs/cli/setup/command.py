@@ -42,6 +42,14 @@ from callfs.runtime.file_status import exists
 _LOCK = "/run/callfs-setup.lock"
 
 
+def _check_sharing(_context: click.Context, _parameter: click.Parameter, value: str | None) -> None:
+    if value == "modes":
+        raise click.BadParameter(
+            "sharing is always explicit; omit the option, and use 'callfs chmod' or 'callfs put --private' to make "
+            "an entry private"
+        )
+
+
 @click.command()
 @config_option
 @click.option("--host", metavar="NAME", help="Host name under which people reach the server.")
@@ -77,9 +85,7 @@ _LOCK = "/run/callfs-setup.lock"
     help="File with RESTIC_PASSWORD and the repository's credentials, as NAME=value lines.",
 )
 @click.option(
-    "--sharing",
-    type=click.Choice(["explicit", "modes"]),
-    help="With explicit (recommended), local modes and SFTP's chmod neither share nor make anything private.",
+    "--sharing", type=click.Choice(["explicit", "modes"]), hidden=True, expose_value=False, callback=_check_sharing
 )
 @click.option(
     "--protect-history-for",
@@ -159,9 +165,8 @@ def setup(**given: Any) -> None:
     Install the service, and set it up for other people: HTTPS, the administrator's password and nightly backups.
 
     Run the command as root. It asks for the answers that no option gives, and shows its changes before it makes
-    them. It also restricts new users to their own and shared directories, keeps versions of overwritten files, and
-    saves the administrator's login. Explicit sharing, protected history and encryption are off unless you choose
-    them. If / has no retention period, it gets one of a week.
+    them. It also keeps versions of overwritten files, and saves the administrator's login. Protected history and
+    encryption are off unless you choose them. If / has no retention period, it gets one of a week.
 
     The self-contained file and a virtual environment first install the users, the directories, the systemd units
     and /usr/local/bin/callfs. A newer version upgrades them and restarts the service. If a self-contained file

@@ -43,7 +43,6 @@ class Installation:
     :param config: the configuration as the service loads it, with its environment instead of this command's.
     :param history: the root's history policy, or ``None`` if the node does not respond with that configuration.
     :param has_password: whether the administrator has a password, or ``None`` in the same case.
-    :param sharing: the sharing policy that the root sets, if the node responds and has one.
     :param is_current: whether the node responds, and shows that it has loaded that configuration.
     """
 
@@ -57,7 +56,6 @@ class Installation:
     administrator: str
     history: Mapping[str, int | bool] | None
     has_password: bool | None
-    sharing: str | None
     is_current: bool
 
     @property
@@ -191,11 +189,10 @@ def inspect(given_file: Path | None) -> Installation:
         account = pwd.getpwnam(service.user)
     except KeyError:
         raise CommandFailed(f"the service's user {service.user} does not exist; create it") from None
-    history, has_password, sharing, is_current = None, None, None, False
+    history, has_password, is_current = None, None, False
     if service.is_running:
         with suppress(CallFSError), local_client(config) as client:
-            policy, has_password = client.policy("/"), client.login_of(names[0]).has_password
-            history, sharing = policy.history, policy.sharing if policy.sharing_source else None
+            history, has_password = client.policy("/").history, client.login_of(names[0]).has_password
             is_current = is_in_effect(config)
     return Installation(
         service=service,
@@ -207,7 +204,6 @@ def inspect(given_file: Path | None) -> Installation:
         config=config,
         administrator=names[0],
         history=history,
-        sharing=sharing,
         has_password=names[0] == config.auth.root_user or has_password,
         is_current=is_current,
     )

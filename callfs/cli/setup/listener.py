@@ -6,7 +6,6 @@ import socket
 import ssl
 from contextlib import closing
 from pathlib import Path
-from typing import Any
 from urllib.parse import urlsplit
 
 from callfs.cli.connect import administrator_connections
@@ -15,7 +14,7 @@ from callfs.config.addresses import HostPort, default_base_url
 from callfs.config.schema import Config
 from callfs.migrations.config import convert_encoding
 
-VERIFIABLE_KEYS = frozenset({"auth.restrict_new_users", "server.cert_file", "server.key_file"})
+VERIFIABLE_KEYS = frozenset({"server.cert_file", "server.key_file"})
 """The reloadable settings whose effect :func:`is_in_effect` can see."""
 
 _HANDSHAKE_SECONDS = 5.0
@@ -39,19 +38,14 @@ def read_certificates(path: Path) -> list[bytes]:
 
 def is_in_effect(config: Config) -> bool:
     """
-    Return whether the node uses a configuration, as far as its URL, certificate and default for new users show.
+    Return whether the node uses a configuration, as far as its URL and its certificate show.
 
     :raises CallFSError: the node does not respond.
     """
     with closing(administrator_connections(config)) as pool:
-
-        def get(target: str, field: str) -> Any:
-            response = pool.send(Request(method="GET", target=target))
-            body = response.read()
-            return json.loads(body).get(field) if response.status == 200 else None
-
-        shown = get("/v1/endpoints", "url"), get("/v1/accounts", "restrict_new_users")
-    if shown != (config.external_url, config.auth.restrict_new_users):
+        response = pool.send(Request(method="GET", target="/v1/endpoints"))
+        body = response.read()
+    if response.status != 200 or json.loads(body).get("url") != config.external_url:
         return False
     if not config.tls or config.server.cert_file is None:
         return True

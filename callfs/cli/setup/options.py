@@ -59,7 +59,6 @@ class Options:
     offsite: str | None
     no_offsite: bool
     offsite_credentials: str | None
-    sharing: str | None
     protect_history_for: int | None
     encrypt: bool
     saved_copy: str | None

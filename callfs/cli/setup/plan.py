@@ -383,8 +383,6 @@ class Plan:
         lacks_versions = changed_history(before.history or {}, self.config.limits.max_retention)
         if lacks_versions and not self._answers.is_restore:
             yield Step("Keep versions of overwritten files", self._keep_versions)
-        if self._answers.sharing not in (None, before.sharing):
-            yield Step(f"Set the sharing policy of / to {self._answers.sharing}", self._set_sharing)
         if password is not None and not (
             before.has_password and is_password(before.config, before.administrator, password)
         ):
@@ -394,10 +392,6 @@ class Plan:
         with local_client(self.config) as client:
             if fields := changed_history(client.policy("/").history, self.config.limits.max_retention):
                 client.set_policy("/", history=fields)
-
-    def _set_sharing(self) -> None:
-        with local_client(self.config) as client:
-            client.set_sharing("/", self._answers.sharing)
 
     def _set_password(self, password: str) -> None:
         with local_client(self.config) as client:

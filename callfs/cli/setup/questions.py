@@ -48,9 +48,6 @@ The certificate can be:
   {SELF_SIGNED}  for a private network. Each device must be told to trust it.
   {FILES}        a certificate and a key that you already have.
   {PROXY}        that of a reverse proxy on this machine, such as Caddy or nginx."""
-_SHARING = """\
-Explicit sharing is recommended: editors and copy tools then never change who can read a file. In return, local
-modes and SFTP's chmod no longer make anything private; use the web UI or 'callfs chmod o-r' for that."""
 _PROTECTION = """\
 Protected history is recommended: a device that overwrites everything then cannot push the originals out. In
 return, a full disk or quota refuses writes, and deleted files free their space only after a week."""
@@ -96,7 +93,7 @@ class Interview:
             return self._with_repository(self._with_secrets(Answers(backup_directory=self._own_backup_directory())))
         answers = replace(self._listener(present_host(self._config)), password=self._password())
         directory = self._own_backup_directory()
-        answers = replace(answers, backup_directory=directory, sharing=self._sharing())
+        answers = replace(answers, backup_directory=directory)
         answers = replace(answers, protected_seconds=self._protected_seconds(), keys=self._keys(directory))
         answers = self._with_repository(self._with_secrets(answers))
         return replace(answers, services=self._services(self._config, answers.certificate == PROXY))
@@ -126,7 +123,6 @@ class Interview:
         return replace(
             answers,
             backup_directory=backup_directory,
-            sharing=options.sharing,
             protected_seconds=self._protected_seconds(),
             services=self._services(restored, has_proxy),
             is_restore=True,
@@ -286,12 +282,6 @@ class Interview:
         given = NONE if self._options.no_backup else self._options.backup_dir
         question = f"Directory for nightly backups, on another disk (or {NONE})"
         return self._ask(question, "--backup-dir DIR or --no-backup", given, present, check)
-
-    def _sharing(self) -> str | None:
-        if self._options.sharing is not None or self._installation.sharing is not None or not self._may_offer:
-            return self._options.sharing
-        click.echo(_SHARING, err=True)
-        return "explicit" if self._confirm("Use explicit sharing?", True) else None
 
     def _protected_seconds(self) -> float | None:
         if (given := self._options.protect_history_for) is not None:

@@ -29,7 +29,6 @@ class Answers:
     :param acme: the ``server.acme_`` settings that were given, by full key.
     :param password: the administrator's password, or ``None`` to leave it as it is.
     :param backup_directory: ``None`` for no backups.
-    :param sharing: the root's sharing policy, or ``None`` to leave it as it is.
     :param protected_seconds: ``limits.protect_history_for``, or ``None`` to leave it as it is.
     :param keys: the encryption key file and its saved copy, or ``None`` to leave encryption as it is.
     :param services: the settings for notifications, SFTP and S3 that were chosen, by full key.
@@ -49,7 +48,6 @@ class Answers:
     acme: Mapping[str, Any] = field(default_factory=dict)
     password: str | None = field(default=None, repr=False)
     backup_directory: Path | None = None
-    sharing: str | None = None
     protected_seconds: float | None = None
     keys: tuple[Path, Path] | None = None
     services: Mapping[str, Any] = field(default_factory=dict)
@@ -108,7 +106,7 @@ def changed_settings(config: Config, answers: Answers) -> dict[str, Any]:
         wanted |= _listener_settings(config, answers)
         if answers.keys is not None:
             wanted["encryption.key_file"] = answers.keys[0]
-        wanted |= {"auth.restrict_new_users": True, "limits.protect_fresh_history": True}
+        wanted["limits.protect_fresh_history"] = True
     wanted |= answers.services
     present, defaults = dict(config.items()), dict(Config().items())
     changed = {key: value for key, value in wanted.items() if value != present[key]}

@@ -19,7 +19,6 @@ auth:
   internal_proxy_secret: {file: internal-secret}
   single_use_link_secret: {file: link-secret}
   key_secret: {file: key-secret}
-  stored_users: true
 s3:
   buckets: {{ toJson .Values.buckets }}
   {{- if and .Values.ingress.enabled .Values.ingress.s3Host }}
