@@ -77,7 +77,7 @@ def test_capabilities(nobody: Client) -> None:
         assert (answer.status, answer["Tus-Version"], answer["Tus-Resumable"]) == (204, "1.0.0", "1.0.0")
         assert {"concatenation", "creation-defer-length"} <= set(answer["Tus-Extension"].split(","))
         assert answer["Tus-Checksum-Algorithm"] == "sha1,sha256,sha512"
-        assert answer["Tus-Max-Size"] == str(10 << 30)
+        assert answer["Tus-Max-Size"] == str(5 << 40)
     assert nobody.request("OPTIONS", "/v1/files/x").get("Tus-Version") is None
 
 

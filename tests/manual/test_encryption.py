@@ -76,7 +76,6 @@ def test_one_node(node):
 def test_setup_encrypts_before_its_first_backup(node, new_machine):
     node.run(f"{SELF_SIGNED} --no-backup")
     assert not node.path(KEYS).exists()
-    assert "sharing" not in node.run("callfs policy show /")
     node.run(f"on-terminal {block('encryption', 'callfs setup')}", typed="\n\n\n\n/backup\ny\n")
     assert "may be on the same disk as the backups" in node.output
     assert node.run(f"cmp {KEYS} {COPY}; stat -c '%a %U %G' {KEYS} {COPY}") == "640 root callfs\n600 root root\n"
@@ -139,7 +138,7 @@ def test_setup_never_replaces_a_key(node):
 
     blob = node.run("find /var/lib/callfs/blobs -type f").strip()
     node.run(f"chmod 0 {blob}")
-    answers = ["files.example.org", "self-signed", "none", "n", "n", "y", "/mnt/usb", COPY, "", "", "n", "n", "y"]
+    answers = ["files.example.org", "self-signed", "none", "n", "y", "/mnt/usb", COPY, "", "", "n", "n", "y"]
     terminal = "on-terminal callfs setup --password-file /run/password"
     assert node.attempt(terminal, typed="\n".join(answers))
     assert re.search(r"not encrypted; correct that.*\n  /large: ", node.output), node.output

@@ -55,7 +55,7 @@ def set_up(node, pebble):
     node.run("systemctl enable --now callfs")  # as the package does
     setup = block("home-server", section="Set up the server")
     answers = ["files.example.org", "acme", "admin@example.org", PASSWORD, PASSWORD, "/mnt/backup/callfs"]
-    answers += ["y", "y", "n", "/mnt/usb/callfs.recovery", "", "", "", "n", "n", "y"]
+    answers += ["y", "n", "/mnt/usb/callfs.recovery", "", "", "", "n", "n", "y"]
     session = node.run(f"on-terminal {setup}", typed="\n".join(answers))
     expected = ".*".join(map(re.escape, shown("home-server", setup).split("...\n")))
     assert re.fullmatch(expected, re.sub(r" +\n", "\n", session), re.DOTALL), session
@@ -179,7 +179,6 @@ def test_scripted_setup(node, backup_disk):
     node.write("password.txt", f"\ufeff{PASSWORD}\r\n")
     script = block("home-server", "--password-file")
     assert f"CallFS is running at {URL}:8443/." in node.run(script)
-    assert "explicit" in node.run("callfs policy show /")
     node.run(f"""curl -fsS --cacert /etc/callfs/self-signed.crt {URL}:8443/v1/login \\
         -d '{{"user": "admin", "password": "{PASSWORD}"}}'""")
     state = (

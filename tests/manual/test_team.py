@@ -13,7 +13,7 @@ from tests.support.manual import block, blocks, fill, shown
 
 pytestmark = pytest.mark.timeout(300)
 
-RECOMMENDED_POLICY = "callfs policy set / --overwrites --sharing explicit"
+RECOMMENDED_POLICY = "callfs policy set / --overwrites"
 
 
 def add_people(machine):
