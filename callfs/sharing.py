@@ -1,7 +1,7 @@
 """
-The sharing policy of a directory, and the intents with which a request says who should read its result.
+Privacy, and the intents with which a request says who should read its result.
 
-:mod:`callfs.metadata.decisions.namespace.readers` combines the two.
+:mod:`callfs.metadata.decisions.namespace.readers` applies them.
 """
 
 import enum
@@ -9,21 +9,12 @@ from collections.abc import Sequence
 
 from callfs import paths
 from callfs.account_rules import HOMES
-from callfs.grants import USER, settings_of
+from callfs.grants import ANYONE, USER, settings_of
 from callfs.model import Inode
 from callfs.permissions import OTHERS_MAY_READ
+from callfs.publishing import publication_of
 
-SHARING_ATTRIBUTE = ":sharing"
 OWNER_BITS = 0o700
-
-
-class Sharing(enum.StrEnum):
-    """The sharing policy, which subdirectories inherit. The values are stored and published."""
-
-    MODES = "modes"
-    """A mode that a client copies from another file also decides who can read."""
-    EXPLICIT = "explicit"
-    """Only sharing actions change who can read."""
 
 
 class Intent(enum.StrEnum):
@@ -34,24 +25,9 @@ class Intent(enum.StrEnum):
     PRIVATE = "private"
     """Only the owner. The request is refused if that is impossible."""
     LOCAL = "local"
-    """The client's own file is not readable by others."""
+    """Like ``KEEP``, but the client's own file is closed to others; see :func:`ignores_local_modes`."""
     SOURCE = "source"
-    """In a request, the source of a copy decides. In a command, the copy leaves a home or a share."""
-
-
-def own_sharing(directory: Inode) -> Sharing | None:
-    """Return the policy that a directory sets itself."""
-    if directory.headers and SHARING_ATTRIBUTE in directory.headers:
-        return Sharing(directory.headers[SHARING_ATTRIBUTE])
-    return None
-
-
-def is_explicit(chain: Sequence[Inode]) -> bool:
-    """Return whether explicit sharing is in effect at the end of a chain of inodes, root first."""
-    for inode in reversed(chain):
-        if (sharing := own_sharing(inode)) is not None:
-            return sharing is Sharing.EXPLICIT
-    return False
+    """In a request, the source of a copy decides. In a command, it equals ``KEEP``."""
 
 
 def is_private(mode: int) -> bool:
@@ -65,12 +41,30 @@ def closed(mode: int) -> int:
 
 
 def intent_of_copy(chain: Sequence[Inode], destination: str) -> Intent:
-    """Return the intent for the command that copies the last inode of a chain to a path."""
+    """Return the intent for a copy of the last inode of a chain, or ``SOURCE`` if it leaves a home or a share."""
     *ancestors, source = chain
     left = [each for each in ancestors if is_private(each.mode) and not paths.is_within(destination, each.path)]
     if is_private(source.mode) or not all(map(_is_home_or_share, left)):
         return Intent.PRIVATE
     return Intent.SOURCE if left else Intent.KEEP
+
+
+def ignores_local_modes(chain: Sequence[Inode]) -> bool:
+    """
+    Return whether a new entry gets the readers of its directory although its local mode is closed.
+
+    In a home or a share, somebody has chosen the readers, and a closed mode only reflects a umask. Elsewhere, or if
+    ``anyone`` can read, ignoring the mode would expose a file such as ``id_rsa``.
+
+    :param chain: the existing ancestors of the entry, root first.
+    """
+    is_inside = is_published = False
+    for directory in chain:
+        if is_private(directory.mode):
+            is_inside, is_published = is_inside or _is_home_or_share(directory), False
+        if ANYONE in settings_of(directory).grants or publication_of(directory).active_policy.downloads:
+            is_published = True
+    return is_inside and not is_published
 
 
 def _is_home_or_share(directory: Inode) -> bool:

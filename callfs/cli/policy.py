@@ -111,7 +111,7 @@ def show(path: str, server: str, as_json: bool) -> None:
 @click.option(
     "--sharing",
     type=click.Choice(("explicit", "modes")),
-    help="With explicit, local modes and SFTP's chmod neither share anything nor make it private.",
+    hidden=True,
 )
 @_dry_run_option
 @server_options
@@ -178,7 +178,7 @@ def unset(path: str, fields: tuple[str, ...], unset_all: bool, dry_run: bool, se
     Unset fields of a directory's policy, so that it inherits them.
 
     The fields are keep, overwrites, firm, survive, min-survive, shards, shards-from, s3-after, quota, quota-files,
-    child-quota, child-quota-files, others-may-create, may-publish and sharing.
+    child-quota, child-quota-files, others-may-create and may-publish.
 
     Existing files keep their replicas and shards, unless an ancestor sets another value. Content in S3 stays
     there until you run `callfs policy recall`.
@@ -258,7 +258,7 @@ def _change(
     if fields or dry_run:
         max_seconds = 0.0 if not fields else None if dry_run else PREVIEW_SECONDS
         preview = client.preview_policy(path, storage=fields, **limits._asdict(), max_seconds=max_seconds)
-    if SHARING in access:  # first, because a manager may change the history but not this
+    if SHARING in access:  # first, because the server may refuse it
         result = client.set_sharing(path, access[SHARING])
     if preview and dry_run:
         result = preview.policy
@@ -309,8 +309,6 @@ def _print_policy(found: Policy) -> None:
         rows.append(
             ("others-may-create", "yes" if found.others_may_create else "no", found.others_may_create_source)
         )
-    if found.sharing is not None and found.sharing_source is not None:
-        rows.append(("sharing", found.sharing, found.sharing_source))
     if found.may_publish is not None:
         rows.append(("may-publish", found.may_publish, "/" + found.path.split("/")[1]))
     if found.s3 is not None:

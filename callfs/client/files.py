@@ -17,7 +17,7 @@ from callfs.client.downloads import Download, Fetch
 from callfs.client.errors import ApiError, FileNotFound, NotADirectory, NotCallFS
 from callfs.client.history import HISTORY, Retention, parse_retention
 from callfs.client.moves import Moved, parse_moved
-from callfs.client.readers import ReaderMethods
+from callfs.client.readers import LOCAL, PRIVATE, ReaderMethods
 from callfs.client.values import NOT_CALLFS, READERS_HEADER, Entry, Stored, from_headers, from_listing
 
 MAX_DEPTH = 1000
@@ -211,11 +211,19 @@ class FileMethods(ReaderMethods):
         :param private: whether to make a new directory private.
         :param if_private: as for :meth:`write`.
         """
-        headers = private_headers(if_private) | ({CREATE_MODE: "0700"} if private else {})
+        return self._mkdir(path, {CREATE_MODE: "0700"} if private else {}, if_private).status == HTTPStatus.CREATED
+
+    def _mkdir_from_closed(self, path: ServerPath, if_private: ServerPath | None = None) -> bool:
+        """Create the copy of a local directory that is closed to others. Return whether it is new and private."""
+        response = self._mkdir(path, {READERS_HEADER: LOCAL}, if_private)
+        return response.status == HTTPStatus.CREATED and response.headers.get(READERS_HEADER) == PRIVATE
+
+    def _mkdir(self, path: ServerPath, headers: dict[str, str], if_private: ServerPath | None) -> Response:
+        headers = private_headers(if_private) | headers
         request = Request(
             method="POST", target=path_target(path).rstrip("/") + "/", headers=headers, repeatable=True
         )
-        return self._execute(request).status == HTTPStatus.CREATED
+        return self._execute(request)
 
     def move(
         self, source: ServerPath, path: ServerPath, *, overwrite: bool = False, if_match: str | None = None

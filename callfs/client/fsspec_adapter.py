@@ -43,7 +43,7 @@ from callfs.client.fsspec_files import Appender, CompressingWriter, Reader, Writ
 from callfs.client.fsspec_transactions import ConcurrentTransaction
 from callfs.client.local_modes import is_private_mode
 from callfs.client.parallel import IN_FLIGHT, ReadAhead, run_all
-from callfs.client.readers import DIRECTORY, EXPLICIT, KEEP, LOCAL, PRIVATE, SOURCE, directory_of
+from callfs.client.readers import DIRECTORY, KEEP, LOCAL, PRIVATE, SOURCE, directory_of
 from callfs.client.servers import DEFAULT_NAME, NAME, Server, find_login
 from callfs.client.tree_copies import TreeCopy
 from callfs.client.values import Entry
@@ -494,8 +494,11 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
             self.mkdir(path)
             return False
         client, remote = self._locate(path)
-        is_private = intent == PRIVATE or client._sharing(directory_of(remote)) != EXPLICIT
-        self.mkdir(path, private=is_private)
+        if intent == LOCAL:
+            is_private = client._mkdir_from_closed(remote)
+        else:
+            is_private = intent == PRIVATE
+            self.mkdir(path, private=is_private)
         _report(client, remote, is_private)
         return is_private
 
@@ -637,10 +640,8 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
             else:
                 self._ensure_directory(rpath, options.get("private", False))
             return
-        (client, remote), readers = self._locate(rpath), None
-        if is_closed and not self.exists(rpath):
-            # With ``local``, a file that has just appeared in a share would keep its readers.
-            readers = LOCAL if client._sharing(directory_of(remote)) == EXPLICIT else PRIVATE
+        client, remote = self._locate(rpath)
+        readers = LOCAL if is_closed and not self.exists(rpath) else None
         if self._intrans:
             super().put_file(lpath, rpath, callback, mode, readers=readers, **options)
             return

@@ -101,8 +101,8 @@ class Access:
     :ivar private: the private entries among the path and its ancestors.
     :ivar links: the working links of all users, or ``None`` if they were not requested.
     :ivar copy_is_private: the answer to ``copy_to``, or ``None`` without it.
-    :ivar copy_intent: the same for ``readers="source"``: ``keep``, ``private``, or ``source`` if the copy is
-        private unless its destination has explicit sharing.
+    :ivar copy_intent: the same for ``readers="source"``: ``keep``, ``private``, or ``source`` if the copy
+        leaves a home or a share, and gets the readers of its destination.
     :ivar public_below: the descendants that have their own grant to ``anyone``. They are looked up with the links.
     :ivar signing_keys: the keys whose tokens can reach the path. They are looked up with the links too.
     :ivar has_access_as_other: whether ``user`` needs no grant because the path is not private and they are not

@@ -37,7 +37,7 @@ class LinkMethods(BaseClient):
         :param upload: whether to create an upload link. It lets others upload any number of files to the directory
             without seeing its contents.
         :param include_private: whether a download link to a directory shows your private entries in it. By default,
-            it does unless sharing is explicit there.
+            it does not.
         """
         payload = {"path": path_text(path), "expiry_seconds": seconds, "max_uses": max_uses, "password": password}
         if include_private is not None:

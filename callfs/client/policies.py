@@ -42,8 +42,8 @@ class Policy:
     :ivar held_until: when that reduction takes effect.
     :ivar s3: the bucket's versioning, object lock and lifecycle rules in the API's format, if it has any.
     :ivar may_publish: who may publish in the bucket, if it sets that.
-    :ivar sharing: ``explicit`` or ``modes``.
-    :ivar sharing_source: the directory that this value comes from, or ``None`` for the default.
+    :ivar sharing: always ``explicit``.
+    :ivar sharing_source: always ``None``.
     """
 
     path: str
@@ -142,7 +142,7 @@ class PolicyMethods(BaseClient):
         return _parse(self._json(_patch(_target(path), {"may_publish": value})))
 
     def set_sharing(self, path: ServerPath, value: str | None) -> Policy:
-        """Set the sharing policy to ``explicit`` or ``modes``, as an administrator. ``None`` inherits the value."""
+        """Confirm that sharing is ``explicit``, which it always is. The server refuses any other value."""
         return _parse(self._json(_patch(_target(path), {"sharing": value})))
 
     def preview_policy(

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from contextlib import suppress
 
-from callfs.client.errors import ApiError, BadRequest, FileNotFound, PermissionDenied
+from callfs.client.errors import ApiError, FileNotFound, PermissionDenied
 from callfs.client.grants import GrantMethods
 from callfs.client.policies import PolicyMethods
 
@@ -16,24 +16,11 @@ SOURCE = "source"
 DIRECTORY = "directory"
 CLOSED = "closed"
 
-EXPLICIT = "explicit"
 OTHER_USERS = "other users"
 
 
 class ReaderMethods(GrantMethods, PolicyMethods):
     """The lookups of :class:`~callfs.client.Client` for intents."""
-
-    def _sharing(self, directory: str) -> str | None:
-        """Return the sharing policy that a directory has or will inherit, or ``None`` if that is unknown."""
-        while True:
-            try:
-                return self.policy(directory).sharing
-            except FileNotFound:
-                if directory == "/":
-                    return None
-                directory = directory_of(directory)
-            except PermissionDenied, BadRequest:  # a key for one file, or a path that the write itself will refuse
-                return None
 
     def _copy_intent(self, source: str, path: str) -> str | None:
         """Return what the intent ``source`` means for a copy on this server, or ``None`` if that is unknown."""

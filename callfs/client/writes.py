@@ -93,8 +93,8 @@ class WriteMethods(FileMethods):
         :param if_match: the entity tag that the file must still have.
         :param private: whether to make the file private. Other users cannot read the new content at any time.
         :param readers: ``private``; ``keep`` for the readers of the replaced file, or else of the directory; or
-            ``local`` if other users cannot read the local original, which leaves the choice to the directory's
-            sharing policy.
+            ``local`` if other users cannot read the local original, which makes a new file private outside
+            homes and shares.
         :param if_private: a directory above the path that must still be private. Otherwise, nothing is written and
             :class:`~callfs.client.PreconditionFailed` is raised.
         :param tags: the file's tags. They replace those of an existing file, as ``metadata`` does.

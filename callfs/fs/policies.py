@@ -36,7 +36,6 @@ from callfs.metadata.storage.policy import (
 from callfs.metadata.storage.stored import COPIES, Goal, shard_counts, stored_of, written_at
 from callfs.model import ROOT_USER, Inode, InodeType, Level, Principal, Quota
 from callfs.publishing import publication_of
-from callfs.sharing import Sharing, own_sharing
 from callfs.storage.cluster_state import read_cluster
 from callfs.storage.context import StorageContext
 from callfs.storage.placement.cluster import Cluster, NodeState
@@ -90,7 +89,6 @@ class PolicyView:
     :param quota: the directory's own quota.
     :param child_quota: the quota that it gives to each subdirectory.
     :param quotas: the quotas that apply, by path, except those of ancestors that the principal may not read.
-    :param sharing: the sharing policy.
     """
 
     own: StoragePolicy
@@ -102,7 +100,6 @@ class PolicyView:
     others_may_create: EffectiveValue
     history: HistoryView
     may_publish: EffectiveValue
-    sharing: EffectiveValue
 
 
 @dataclass
@@ -132,7 +129,6 @@ class PolicyChange:
     quota: dict[str, int | None] = field(default_factory=dict)
     history: HistoryPolicy = NO_HISTORY
     unset_history: tuple[str, ...] = ()
-    sharing: Sharing | msgspec.UnsetType | None = msgspec.UNSET
     child_quota: dict[str, int | None] = field(default_factory=dict)
 
     @property
@@ -197,7 +193,6 @@ class Policies:
                 quota=change.quota,
                 history=change.history,
                 unset_history=change.unset_history,
-                sharing=change.sharing,
                 child_quota=change.child_quota,
             )
         )
@@ -229,9 +224,7 @@ class Policies:
 
     def _check(self, change: PolicyChange, is_permitted: bool) -> None:
         if not is_permitted:
-            raise PermissionDenied(
-                "only administrators may change a storage policy or a quota, or the sharing policy"
-            )
+            raise PermissionDenied("only administrators may change a storage policy or a quota")
         if not 0 <= (change.history.keep or 0) <= self.max_keep:
             days = self.max_keep / 86_400
             raise BadRequest(f"keep must be from 0 to {self.max_keep} seconds ({days:g}d, limits.max_retention)")
@@ -292,7 +285,6 @@ def _own_parts(directory: Inode) -> list[str]:
         "quota": own_quota(directory) != NO_QUOTA,
         "child_quota": has_child_quota(directory),
         "others_may_create": settings_of(directory).others_may_create is not None,
-        "sharing": own_sharing(directory) is not None,
     }
     return [name for name, value in is_set.items() if value]
 
@@ -351,15 +343,7 @@ def _view(principal: Principal, chain: Sequence[Inode], cluster: Cluster, now: i
         others_may_create,
         _history_view(chain, now),
         EffectiveValue(publishers.value, chain[1].path) if publishers else EffectiveValue(None, None),
-        _effective_sharing(chain),
     )
-
-
-def _effective_sharing(chain: Sequence[Inode]) -> EffectiveValue:
-    for directory in reversed(chain):
-        if (sharing := own_sharing(directory)) is not None:
-            return EffectiveValue(sharing.value, directory.path)
-    return EffectiveValue(Sharing.MODES.value, None)
 
 
 def _history_view(chain: Sequence[Inode], now: int) -> HistoryView:

@@ -32,7 +32,7 @@ from callfs.model import (
     Preconditions,
     Principal,
 )
-from callfs.sharing import Intent, Sharing
+from callfs.sharing import Intent
 
 MAX_PURGE_PATHS = 50
 
@@ -880,7 +880,6 @@ class SetDirectory(Command[Inode], omit_defaults=True, frozen=True, kw_only=True
     :param quota: the limits of the quota to set, by name. ``None`` removes a limit.
     :param child_quota: the same for the quota of each subdirectory.
     :param history: the fields of the history policy to set. ``unset_history`` names those to inherit again.
-    :param sharing: the sharing policy to set, or ``None`` to inherit it again.
     :raises callfs.errors.PermissionDenied: the principal does not manage the directory, or changes anything but
         ordinary history without being an administrator. A manager of the parent may change the quota if the parent
         has a child quota.
@@ -896,7 +895,6 @@ class SetDirectory(Command[Inode], omit_defaults=True, frozen=True, kw_only=True
     quota: dict[str, int | None] = {}
     history: HistoryPolicy = NO_HISTORY
     unset_history: tuple[str, ...] = ()
-    sharing: Sharing | msgspec.UnsetType | None = msgspec.UNSET
     child_quota: dict[str, int | None] = {}
 
     def locks(self) -> tuple[str, ...]:

@@ -15,7 +15,6 @@ import msgspec
 from callfs.grants import ACCESS_ATTRIBUTE
 from callfs.model import Inode
 from callfs.publishing import PUBLISHED_ATTRIBUTE
-from callfs.sharing import SHARING_ATTRIBUTE
 
 
 class Scope(enum.Enum):
@@ -65,10 +64,9 @@ def _declare(name: str, scope: Scope, *traits: Trait) -> str:
     return name
 
 
-# The permission rules define these three names, because they cannot import this package.
+# The permission rules define these two names, because they cannot import this package.
 _declare(ACCESS_ATTRIBUTE, Scope.INODE, Trait.KEPT_IN_TRACE)
 _declare(PUBLISHED_ATTRIBUTE, Scope.INODE)
-_declare(SHARING_ATTRIBUTE, Scope.INODE)
 
 LOCKED = _declare(":locked", Scope.INODE, Trait.NEVER_RETAINED, Trait.NOT_ROLLED_BACK)
 """A timestamp by which all locks on the inode have expired. An inode without it has no locks."""
@@ -103,6 +101,8 @@ WITHDRAWN = _declare(":withdrawn", Scope.INODE)
 """Marks an upload that its author has taken back. While it is private, no link to a directory shows it."""
 READER_PERIODS = _declare(":reader-periods", Scope.INODE)
 """When a directory last admitted each of its readers; see :mod:`callfs.metadata.history.reader_periods`."""
+IGNORED_MODE = _declare(":ignored-mode", Scope.INODE)
+"""Marks an entry whose mode was copied from a closed one, except for the bit that decides its readers."""
 UNFINISHED = _declare(":unfinished", Scope.INODE, Trait.RETAINED_ONLY_IN_VERSION, Trait.REMOVED_BY_RESTORE)
 """Marks an item with the content of an unfinished upload. It has the ID of the file to replace, or else its own."""
 RESUMABLE = _declare(":resumable", Scope.INODE)
@@ -140,6 +140,8 @@ METADATA_PREFIX = _declare(":meta:", Scope.CONTENT)
 
 RENAMED_FROM = _declare("renamed-from", Scope.CONTENT)
 """A stored mark of an editor's backup. Nothing writes or evaluates it, and its name has no colon."""
+SHARING = _declare(":sharing", Scope.INODE)
+"""A stored policy of a directory. Nothing writes it, and only :mod:`callfs.migrations` evaluates it."""
 
 _OF_INODE = frozenset(name for name, each in DECLARATIONS.items() if each.scope is not Scope.CONTENT)
 KEPT_BY_OVERWRITE = frozenset(name for name, each in DECLARATIONS.items() if each.scope is Scope.INODE)

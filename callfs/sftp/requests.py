@@ -249,7 +249,7 @@ class Requests:
 
     async def _fsync(self, request: Reader) -> Reply:
         if isinstance(opened := self._opened(request.string()), _OpenFile):
-            await opened.handle.file.publish()
+            await self._table.publish(opened.handle.file)
         return OK
 
     def _on_result(self, path: str, size: int, error: Exception | None) -> None:

@@ -59,7 +59,7 @@ from callfs.client.tree_copies import Result
     "--share",
     is_flag=True,
     help="Give new copies the readers of TARGET, unless the source's own mode is private. Existing files and "
-    "directories keep their readers; 'callfs chmod o+r' shares a private one. With explicit sharing, a private "
+    "directories keep their readers; 'callfs chmod o+r' shares a private one. A private "
     "source closes the file that it replaces.",
 )
 @jobs_option
@@ -70,8 +70,8 @@ def cp(
     Copy files on a server, or from one server to another.
 
     If TARGET is a directory or ends with '/', the sources are copied into it. Otherwise TARGET is the new name. The
-    copy of a private file or directory is private, and so is a copy that leaves a private directory. With
-    explicit sharing, a copy out of a home or a share gets the readers of TARGET instead.
+    copy of a private file or directory is private, and so is a copy that leaves a private directory. A copy
+    out of a home or a share gets the readers of TARGET instead.
     """
     exit_on_signals("cp")
     with report_failures("cp") as failures:

@@ -47,8 +47,7 @@ def grant(path: str, subject: str, level: str) -> None:
     Publishing, also through S3, sets others-may-create to no, so that users without a grant cannot add public
     files. The owners of existing files can still change them.
 
-    Under explicit sharing, the owner of a private directory needs only write to grant the members of its parent up
-    to write.
+    The owner of a private directory needs only write to grant the members of its parent up to write.
 
     \b
     LEVEL is one of these. Each includes the ones before it.

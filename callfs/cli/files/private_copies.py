@@ -46,7 +46,7 @@ class PrivateCopies:
                 self._paths.append(path)
 
     def add_shared(self, path: str, readers: str) -> None:
-        """Record a copy that has the readers of its directory only because sharing is explicit there."""
+        """Record a copy that has the readers of its directory although its source is closed to others."""
         with self._lock:
             self._shared_count += 1
             if self._shared_count == 1:

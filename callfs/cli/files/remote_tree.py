@@ -22,7 +22,7 @@ from callfs.client import (
 from callfs.client.base import PAGE_ENTRIES
 from callfs.client.files import MAX_DEPTH
 from callfs.client.parallel import run_all
-from callfs.client.readers import EXPLICIT, directory_of
+from callfs.client.readers import directory_of
 from callfs.client.values import from_microseconds, to_microseconds
 
 _ENTRIES_PER_LEVEL = 32
@@ -54,7 +54,6 @@ class RemoteTree(Tree):
         self._made_private: set[str] = set()
         self._readers: dict[str, list[str]] = {}
         self._other_readers = cache(client._other_readers)
-        self._sharing = cache(client._sharing)
         self._root = root
         self._details = details
         self._lists_details = details or checksums
@@ -111,10 +110,6 @@ class RemoteTree(Tree):
 
     def other_readers(self, path: str) -> Sequence[str]:
         return self._other_readers(directory_of(self._absolute(path)))
-
-    def is_explicit(self, path: str, is_existing_directory: bool) -> bool:
-        absolute = self._absolute(path) or "/"
-        return self._sharing(absolute if is_existing_directory else directory_of(absolute)) == EXPLICIT
 
     def _absolute(self, path: str) -> str:
         return (self._prefix + path).rstrip("/")
@@ -210,6 +205,13 @@ class RemoteTree(Tree):
         if is_created and private:
             self.new_private_directories.add(self._absolute(path))
             self.private_directories.add(self._absolute(path))
+
+    def mkdir_from_closed(self, path: str) -> bool:
+        is_private = self.client._mkdir_from_closed(self.locate(path), self.private_above(path))
+        if is_private:
+            self.new_private_directories.add(self._absolute(path))
+            self.private_directories.add(self._absolute(path))
+        return is_private
 
     def restrict(self, item: Item) -> bool:
         if self._prefix + item.path == "/":

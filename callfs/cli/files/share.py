@@ -53,7 +53,7 @@ _CREATION_OPTIONS = {
 @click.option(
     "--include-private/--omit-private",
     default=None,
-    help="Whether a directory link shows your private entries. By default, it does unless sharing is explicit.",
+    help="Whether a directory link shows your private entries. By default, it does not.",
 )
 @click.option("--list", "listed", is_flag=True, help="List the links for PATH (default /) and everything below it.")
 @click.option("--end", is_flag=True, help="Revoke the links for PATH and everything below it.")

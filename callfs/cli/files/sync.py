@@ -368,11 +368,11 @@ class Synchronizer:
         is_wanted = intent is not None
         if is_shared and self._options.may_be_download:
             intent = None
-        private = intent is not None and self._is_source_private(pair)
+        private = intent == PRIVATE
         if pair.target is None:
             self._report("copy", pair.source)
             if not self._options.dry_run:
-                self._target.mkdir(pair.destination, private)
+                private = self._create_directory(pair.destination, intent)
             if is_wanted and not private:
                 self._note_shared(pair.destination)
         directory = pair.target or Item(pair.destination, Kind.DIRECTORY)
@@ -397,8 +397,8 @@ class Synchronizer:
         inherited = None
         if is_exposed:
             inherited = intent or PRIVATE
-        elif not private and pair.target is not None and not (directory.private and self._options.may_be_download):
-            inherited = intent  # explicit sharing ignores it here, but a subdirectory may have another policy
+        elif intent == LOCAL and pair.target is not None and self._is_open(pair.target):
+            inherited = intent  # the directory keeps its readers, so the server decides for each new entry
         children = [
             replace(child, inherited=inherited) if inherited else child
             for child in pairs
@@ -414,6 +414,19 @@ class Synchronizer:
             if readable := next((child for child in new if not child.source.private), None):
                 self._in_turn(partial(self._note_merge, readable, PUBLISHED_NOTE))
         return children
+
+    def _create_directory(self, path: str, intent: str | None) -> bool:
+        """Create a directory in the target, and return whether it is private."""
+        if intent == LOCAL:
+            return self._target.mkdir_from_closed(path)
+        self._target.mkdir(path, intent == PRIVATE)
+        return intent == PRIVATE
+
+    def _is_open(self, directory: Item) -> bool:
+        """Return whether an existing target directory may have readers who cannot read its closed source."""
+        if not directory.private:
+            return True
+        return not self._options.may_be_download and bool(self._target.admitted_readers(directory.path, True))
 
     def _note_sync_state(self, action: str, tree: Tree, items: Sequence[Item]) -> None:
         """Name the entries that are left alone although the user has not excluded them."""
@@ -513,8 +526,6 @@ class Synchronizer:
         private, intent, result = self._is_private(pair), self._intent(pair), None
         if not self._options.keep_private or self._keeps_readers(pair):
             intent = KEEP
-        elif private:
-            intent = PRIVATE  # with ``local``, a file that has just appeared in a share would keep its readers
         if not self._options.dry_run:
             result = self._copier.copy(pair.source, pair.destination, progress, intent=intent, is_new=is_new)
             private = result in (PRIVATE, CLOSED)
@@ -589,15 +600,9 @@ class Synchronizer:
             return pair.inherited
         return LOCAL if pair.source.entry is None else PRIVATE
 
-    def _is_source_private(self, pair: Pair) -> bool:
-        """Return whether the source counts as private under the sharing policy at its destination."""
-        intent = self._intent(pair)
-        if intent in (None, PRIVATE):
-            return intent == PRIVATE
-        return not self._target.is_explicit(pair.destination, pair.target is not None and pair.target.is_directory)
-
     def _is_private(self, pair: Pair) -> bool:
-        return not self._keeps_readers(pair) and self._is_source_private(pair)
+        """Return whether a copy must be private. With the intent ``local``, only the server can tell."""
+        return not self._keeps_readers(pair) and self._intent(pair) == PRIVATE
 
     def _is_shared(self, pair: Pair) -> bool:
         """Return whether the target exists, and has the readers of a home or share."""
@@ -606,7 +611,7 @@ class Synchronizer:
         return not pair.target.private and self._target.is_in_private(pair.destination)
 
     def _keeps_readers(self, pair: Pair) -> bool:
-        if self._options.share and pair.source.private and self._target.is_explicit(pair.destination, False):
+        if self._options.share and pair.source.private:
             return False
         return self._options.keep_readers and self._is_shared(pair)
 

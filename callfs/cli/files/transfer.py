@@ -235,8 +235,8 @@ def put(
     name. A SOURCE of '-' means standard input.
 
     If a directory of the same name already exists, the upload continues into it and skips unchanged files. Other
-    existing files are overwritten. Inside a private directory, such as a home or a share, they keep their readers.
-    With explicit sharing, local modes make nothing private; use --private.
+    existing files are overwritten, and keep their readers. In a home or a share, local modes make nothing private;
+    use --private. Elsewhere, a new entry is private if other local users cannot read its source.
     """
     exit_on_signals("put")
     with report_failures("put") as failures:

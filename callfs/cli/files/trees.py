@@ -188,9 +188,10 @@ class Tree(ABC):
         """Return whether an entry that is moved between two directories gets the protection of the new one."""
         return True
 
-    def is_explicit(self, path: str, is_existing_directory: bool) -> bool:
-        """Return whether explicit sharing applies to an entry, so that only the intent ``private`` closes it."""
-        return False
+    def mkdir_from_closed(self, path: str) -> bool:
+        """Create the copy of a local directory that is closed to others. Return whether it is new and private."""
+        self.mkdir(path, private=True)
+        return True
 
     def has_grants(self, path: str) -> bool:
         """Return whether an existing directory has grants of its own, as a share or a home does."""

@@ -27,7 +27,6 @@ from callfs.fs.imports.operations import (
     Verify,
     origin_mark,
 )
-from callfs.sharing import Sharing
 
 _CHUNK_BYTES = 1024 * 1024
 
@@ -38,14 +37,12 @@ class _Directory(NamedTuple):
 
     :param is_exposed: see :func:`callfs.cli.importing.plan.mode_for`.
     :param inside: the ID of the nearest private directory, starting with this one.
-    :param keeps_readers: whether its existing entries keep their modes, because it is in a home or share.
     :param is_merged: whether it existed, and its readers get the new entries of a private source directory.
-    :param ignores_modes: whether the source is local, and the directory has explicit sharing.
+    :param ignores_modes: whether the source is local, and the directory is in a home or a share.
     """
 
     is_exposed: bool = False
     inside: str | None = None
-    keeps_readers: bool = False
     is_merged: bool = False
     ignores_modes: bool = False
 
@@ -64,7 +61,7 @@ class BatchJob:
         self._run = run
         self._batch = batch
         self._directories: dict[str, _Directory] = {}
-        self._above_root = _Directory(keeps_readers=run.keeps_readers, ignores_modes=run.ignores_modes)
+        self._above_root = _Directory(ignores_modes=run.ignores_modes)
         self._pending: list[tuple[SourceEntry, Operation]] = []
         self._pending_bytes = 0
         self._copies: list[_Copy] = []
@@ -118,8 +115,8 @@ class BatchJob:
             if outer is None:
                 continue
             results[entry.path] = existing
-            if existing is not None and existing.sharing is not None and run.source.may_be_download:
-                outer = outer._replace(ignores_modes=existing.sharing is Sharing.EXPLICIT)
+            if existing is not None and run.source.may_be_download:
+                outer = outer._replace(ignores_modes=existing.ignores_modes)
             mode = self._mode(entry, existing, outer)
             try:
                 operation, is_exposed = plan.plan_directory(
@@ -134,8 +131,7 @@ class BatchJob:
                 run.made_private.add(entry.path)
             # A directory that keeps its mode protects nothing that its parent exposes.
             is_exposed |= mode is None and outer.is_exposed
-            if outer.ignores_modes and not outer.keeps_readers:
-                is_exposed |= plan.is_private(entry.mode)  # a subdirectory may have another policy
+            is_exposed |= mode is None and not outer.ignores_modes and plan.is_private(entry.mode)
             planned[entry.path] = self._plan_entries(entry, existing, outer, is_exposed)
             if isinstance(operation, Update):
                 self._announce_restriction(operation.path, operation.mode, existing)
@@ -165,15 +161,12 @@ class BatchJob:
         self, entry: SourceEntry, existing: Existing | None, outer: _Directory, is_exposed: bool
     ) -> _Directory:
         """Return the rules for the entries of a directory."""
-        run = self._run
         if existing is None:
             self._record_merge(entry, outer)
             return _Directory(is_exposed and not outer.ignores_modes, ignores_modes=outer.ignores_modes)
-        was_private = plan.is_private(existing.mode) and entry.path not in run.made_private
-        keeps_readers = run.source.may_be_download and (outer.keeps_readers or was_private)
         is_merged = not is_exposed and (outer.is_merged or plan.is_private(entry.mode))
         return _Directory(
-            is_exposed, keeps_readers=keeps_readers, is_merged=is_merged, ignores_modes=outer.ignores_modes
+            is_exposed, is_merged=is_merged, ignores_modes=outer.ignores_modes
         )
 
     def _record_merge(self, new: SourceEntry, directory: _Directory) -> None:
@@ -199,7 +192,9 @@ class BatchJob:
         if directory.ignores_modes:
             return None
         is_readable = existing is not None and not plan.is_private(existing.mode)
-        return None if is_readable and directory.keeps_readers else plan.mode_for(entry, directory.is_exposed)
+        if is_readable and self._run.source.may_be_download:
+            return None
+        return plan.mode_for(entry, directory.is_exposed)
 
     def _skip_directory(self, entry: SourceEntry, error: object) -> None:
         """Record that a directory's entries are skipped. Several batches may fail on it, but one reports that."""

@@ -36,7 +36,6 @@ from callfs.config.schema import Config
 from callfs.errors import InvalidPath
 from callfs.fs.imports.operations import MAX_OPERATIONS, Existing, MarkDirectory, Update, origin_mark
 from callfs.model import DEFAULT_CONTENT_TYPE, ROOT_USER
-from callfs.sharing import Sharing
 from callfs.web.semantics.dates import is_representable
 
 _QUEUED_BATCHES_PER_JOB = 4
@@ -67,9 +66,7 @@ def import_tree(
         users = {ROOT_USER, *(user.id for user in client.users())}
         if options.owner is not None and options.owner not in users:
             raise UsageFailure(f"there is no user {options.owner}; `callfs user list` shows the users")
-        keeps_readers = source.may_be_download and any(is_private(each.mode) for each in directories)
-        sharing = next((each.sharing for each in reversed(directories) if each.sharing), None)
-        ignores_modes = source.may_be_download and sharing is Sharing.EXPLICIT
+        ignores_modes = source.may_be_download and directories[-1].ignores_modes
         run = ImportRun(
             source,
             node,
@@ -79,7 +76,6 @@ def import_tree(
             failures,
             ProgressMeter(),
             users,
-            keeps_readers,
             ignores_modes,
         )
         run.meter.shows_partial_totals = False  # the walk is only a few batches ahead

@@ -34,9 +34,7 @@ class ImportRun:
     :param destination: the canonical path of the copy of the source's root.
     :param default_owner: the owner of entries for which neither the options nor the source name one.
     :param users: the users of the node.
-    :param keeps_readers: whether the destination is in a private directory, and existing entries keep their modes
-        there, as they do for ``callfs put``.
-    :param ignores_modes: whether the source is local, and the destination has explicit sharing.
+    :param ignores_modes: whether the source is local, and the destination is in a home or a share.
     :param shared_entries: the new entries whose private local mode was ignored, by path in the source.
     :param made_private: the directories that this import makes private, by path in the source.
     :param merged: the existing directories that got readable entries from a private directory.
@@ -61,7 +59,6 @@ class ImportRun:
     failures: Failures
     meter: ProgressMeter
     users: set[str]
-    keeps_readers: bool
     ignores_modes: bool
     shared_entries: dict[str, SourceEntry] = field(default_factory=dict)
     made_private: set[str] = field(default_factory=set)

@@ -25,7 +25,7 @@ from callfs.client import (
     ServiceUnavailable,
 )
 from callfs.client.bodies import Progress
-from callfs.client.readers import EXPLICIT, LOCAL, PRIVATE
+from callfs.client.readers import LOCAL, PRIVATE
 from callfs.client.retries import looks_like_outage, waits_out_outages
 
 
@@ -198,8 +198,10 @@ class Server:
         """Create a directory, with the readers that ``callfs put`` would give it."""
         absolute = self.locate(path)
         with self._about(path, is_change=True):
-            is_private = readers == PRIVATE or (readers == LOCAL and self.client._sharing(absolute) != EXPLICIT)
-            self.client.mkdir(absolute, private=is_private, if_private=if_private)
+            if readers == LOCAL:
+                self.client._mkdir_from_closed(absolute, if_private)
+            else:
+                self.client.mkdir(absolute, private=readers == PRIVATE, if_private=if_private)
 
     def move(self, operation: Operation, if_private: str | None) -> Moved:
         """Move an entry to a free name, unless it has changed or become unreadable."""

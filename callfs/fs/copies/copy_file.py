@@ -47,7 +47,7 @@ class CopyReaders(msgspec.Struct, frozen=True):
     """
     What a request says about the readers of its copies.
 
-    :param requested: the request's intent. Without one, leaving a home or a share counts under both policies.
+    :param requested: the request's intent. Without one, leaving a home or a share makes the copy private.
     :param top: the topmost entry whose privacy counts, among the source and its ancestors.
     """
 

@@ -7,7 +7,7 @@ ordinary write.
 - ``table``: a session's open files, and the operations on paths that take them into account
 - ``file``: one open file, which all handles for its path share
 - ``modes``: the modes of new entries, which ignore the client's umask
-- ``chmod``: logs the changes of mode that affect readers, or would have
+- ``chmod``: the changes of mode that are ignored or refused
 - ``read_access``: ends reading when the permission has ended, or the content to edit is outdated
 - ``presence``: keeps the requests of a client that has left from undoing later writes
 - ``reservations``: holds the name of a file that is opened exclusively

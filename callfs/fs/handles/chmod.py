@@ -1,33 +1,100 @@
-"""The log events about a session's ``chmod``, which may be deliberate or may only copy a local mode."""
+"""
+The rules for a session's ``chmod``, which may be deliberate or may only copy a local mode.
+
+It never changes the readers of an existing entry. Copy tools set the mode of what they have just written, and expect
+that to succeed. A closed mode for any other entry is somebody's attempt to hide it, so it fails.
+"""
+
+import stat
+from collections.abc import Callable
+from typing import NamedTuple
 
 from twisted.logger import Logger
 
+from callfs import paths
+from callfs.errors import PermissionDenied
+from callfs.metadata.decisions.namespace.readers import copied_mode
+from callfs.metadata.system_attributes import IGNORED_MODE
+from callfs.metadata.vacancies import SAVE_TIME
+from callfs.model import Inode
 from callfs.sharing import is_private
+
+_MAX_PATHS = 4096
 
 _log = Logger()
 
 
-def log_mode_change(user: str, path: str, old: int | None, requested: int, new: int) -> None:
-    """
-    Log a change of mode that asked for other readers.
+class _Write(NamedTuple):
+    """:param created_id: the ID of the entry, if the session has created it."""
 
-    :param old: the mode of the stored entry, or ``None`` if the file is new.
-    """
-    if is_private(requested) != is_private(new):
+    at: int
+    created_id: str | None
+
+
+class RecentWrites:
+    """The entries that a session has lately written or written into. A mount's session lasts for days."""
+
+    def __init__(self, now: Callable[[], int]) -> None:
+        self._now = now
+        self._writes: dict[str, _Write] = {}
+        """The writes by path, oldest first."""
+
+    def note(self, path: str, created: Inode | None = None) -> None:
+        """Record a write to an entry, and thereby into its ancestors."""
+        now = self._now()
+        for each in (*paths.ancestors(path), path):
+            earlier = self._writes.pop(each, None)
+            self._writes[each] = _Write(now, None if earlier is None else earlier.created_id)
+        if created is not None:
+            self._writes[path] = _Write(now, created.id)
+        while len(self._writes) > _MAX_PATHS:
+            del self._writes[next(iter(self._writes))]
+
+    def note_move(self, source: str, destination: str, is_replacing: bool) -> None:
+        """Record a move, which writes into two directories, but not to the entry itself."""
+        write = self._writes.pop(source, None)
+        self._writes.pop(destination, None)
+        self.note(paths.parent(source))
+        self.note(paths.parent(destination))
+        if write is not None:
+            self._writes[destination] = write._replace(created_id=None) if is_replacing else write
+
+    def has_created(self, inode: Inode) -> bool:
+        """Return whether an entry is a new one of this session."""
+        write = self._recent(inode.path)
+        return write is not None and write.created_id == inode.id
+
+    def check_chmod(self, inode: Inode, mode: int) -> None:
+        """Refuse a mode that is meant to hide an entry."""
+        if not is_private(mode) or is_private(inode.mode) or self._recent(inode.path) or _is_repeated(inode, mode):
+            return
+        raise PermissionDenied(
+            f"chmod over SFTP cannot make {inode.path} private; use 'callfs chmod o-r' or the web UI"
+        )
+
+    def _recent(self, path: str) -> _Write | None:
+        write = self._writes.get(path)
+        return write if write is not None and self._now() < write.at + SAVE_TIME else None
+
+
+def needs_mark(mode: int) -> bool:
+    """Return whether an ignored mode could pass for an ordinary one. 0640 becomes 0644, but 0604 stands out."""
+    return bool(mode & stat.S_IRGRP)
+
+
+def _is_repeated(inode: Inode, mode: int) -> bool:
+    """Return whether an entry has ignored this very mode before. ``rsync -a`` sets it again in every run."""
+    is_marked = IGNORED_MODE in (inode.headers or ())
+    return copied_mode(inode.mode, mode) == inode.mode and (is_marked or not needs_mark(mode))
+
+
+def log_if_ignored(user: str, path: str, requested: int, result: int) -> None:
+    """Log a change of mode that asked for other readers."""
+    if is_private(requested) != is_private(result):
         _log.info(
-            "{path} keeps its readers although {user} set the mode {mode} over SFTP, because sharing is explicit",
+            "{path} keeps its readers although {user} set the mode {mode} over SFTP",
             event="sftp_mode_ignored",
             user=user,
             path=path,
-            mode=f"{requested:04o}",
-        )
-    elif old is not None and is_private(old) != is_private(new):
-        _log.warn(
-            "{user} made {path} {readers} by setting the mode {mode} over SFTP. Programs that copy modes do that "
-            "unasked; 'callfs policy set / --sharing explicit' prevents it",
-            event="sftp_readers_changed",
-            user=user,
-            path=path,
-            readers="private" if is_private(new) else "shared",
             mode=f"{requested:04o}",
         )

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from callfs.backends.interfaces import IScratchSpace
 from callfs.fs.context import FileContext
 from callfs.fs.deliveries import Deliveries, Step
-from callfs.fs.handles.chmod import log_mode_change
+from callfs.fs.handles.chmod import log_if_ignored
 from callfs.fs.handles.presence import Presence
 from callfs.fs.namespace import move
 from callfs.fs.types import MoveRequest
@@ -75,11 +75,14 @@ class SessionContext:
         self,
         path: str,
         changes: AttributeChanges,
-        old_mode: int | None,
         conditions: Preconditions,
-        may_open: bool = False,
+        is_creation_mode: bool = False,
     ) -> Inode:
-        """Set attributes of a stored entry. Under explicit sharing, it keeps its readers unless ``may_open``."""
+        """
+        Set attributes of a stored entry.
+
+        :param is_creation_mode: whether the mode completes the session's new entry. Any other keeps the readers.
+        """
 
         async def change(stamp: str | None) -> Inode:
             request = MoveRequest(
@@ -87,13 +90,13 @@ class SessionContext:
                 destination=path,
                 attributes=changes,
                 preconditions=replace(conditions, delivery=stamp),
-                readers=Intent.KEEP if may_open else Intent.LOCAL,
+                readers=Intent.KEEP if is_creation_mode else Intent.LOCAL,
                 is_save=changes.mode is not None,
             )
             return (await move(self.context, self.principal, request)).inode
 
         step = Step.SET_TIME if changes.mode is None else Step.SET_MODE
         inode = await self.deliveries.attempt(self.principal, path, step, change)
-        if changes.mode is not None and not may_open:
-            log_mode_change(self.principal.user, path, old_mode, changes.mode, inode.mode)
+        if changes.mode is not None:
+            log_if_ignored(self.principal.user, path, changes.mode, inode.mode)
         return inode

@@ -78,11 +78,10 @@ class File:
     :ivar inode: the stored file that this one was opened from or last published as.
     :ivar parent_id: the directory that must contain the file when it is published.
     :ivar mode: the mode that the file gets if publishing creates it.
-    :ivar next_mode: a mode that would expose the old content, and is therefore set after publishing.
+    :ivar next_mode: a closed mode that a new file has ignored. It is set again after publishing, to record that.
     :ivar is_dirty: whether the file has unpublished changes.
     :ivar is_removed: whether the session has removed or replaced the file. It is then never published.
     :ivar is_exclusive: whether publishing must not replace a file that another client has created meanwhile.
-    :ivar inherits_privacy: whether the file is new, and takes a name that a private file has left.
     :ivar opened_at: when the file was opened, which is when an upload begins.
     :ivar error: the error that made the file unusable.
     :ivar upload: the progress of the unpublished changes.
@@ -94,7 +93,7 @@ class File:
         self.inode = None if base is None else base.inode
         self.mode = FILE_MODE if self.inode is None else self.inode.mode
         self.next_mode: int | None = None
-        self.is_dirty = self.is_removed = self.is_exclusive = self.inherits_privacy = False
+        self.is_dirty = self.is_removed = self.is_exclusive = False
         self.opened_at = state.context.now()
         self.error: Exception | None = None
         self.readers = self.writers = 0
@@ -130,7 +129,7 @@ class File:
             return replace(Entry.of(self.inode), path=self.path)
         owner = self._state.principal.user if self.inode is None else self.inode.owner
         mtime = self._changed_at if self._mtime is None else self._mtime
-        return Entry(self.path, False, self.size, self.next_mode or self.mode, mtime, owner)
+        return Entry(self.path, False, self.size, self.mode, mtime, owner)
 
     def update(self, inode: Inode) -> None:
         """Adopt the current attributes of the stored file, unless it has other content by now."""
@@ -141,14 +140,10 @@ class File:
         """Set the modification time with which the changes are published. A later change resets it."""
         self._mtime = mtime
 
-    async def make_private(self, mode: int) -> None:
-        """Give a stored file with changes a private mode. If that fails, the changes are never published."""
-        await self._guarded(lambda: self._set_mode(mode))
-
     async def _set_mode(self, mode: int) -> None:
         assert self.inode is not None
         state = self._state
-        change = partial(state.set_attributes, self.path, AttributeChanges(mode=mode), self.inode.mode)
+        change = partial(state.set_attributes, self.path, AttributeChanges(mode=mode))
         unchanged = Preconditions(if_match=(self.inode.etag or "",))
         self.update(await despite_outage(state.context, lambda: change(unchanged)))
 
@@ -257,7 +252,8 @@ class File:
             await self.pin()
         if self.next_mode is not None and not self.is_dirty:
             mode, self.next_mode = self.next_mode, None
-            await self._set_mode(mode)
+            with suppress(CallFSError):  # the content is stored, and so is the mode
+                await self._set_mode(mode)
 
     async def close(self) -> None:
         """Release the file, and put its unpublished changes into the trash."""

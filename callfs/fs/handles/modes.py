@@ -28,7 +28,7 @@ class Created(NamedTuple):
     """
     A file that the session has lately created.
 
-    :param is_guarded: whether only this module's guess has made it private. The session's ``chmod`` can undo that.
+    :param is_guarded: whether only this session has made it private. Its ``chmod`` can undo that.
     """
 
     file: File
@@ -63,6 +63,11 @@ class CreationModes:
         # Some editors create an empty temporary file, and open it again to fill it.
         is_same = own.id == inode.id and (own.content_id == inode.content_id or not own.size)
         return created if is_same and self._state.context.now() < own.ctime + SAVE_TIME else None
+
+    def guard(self, path: str, inode: Inode | None) -> None:
+        """Record that the session has closed its new file. rsync does that before it sets the final mode."""
+        if (created := self.created(path, inode)) is not None:
+            self.note_file(path, created.file, is_guarded=True)
 
     def forget_file(self, path: str) -> None:
         """Record that a file is no longer as the session created it."""

@@ -22,7 +22,7 @@ from callfs.errors import (
 from callfs.fs.accounts.homes import HOMES
 from callfs.fs.context import FileContext
 from callfs.fs.deliveries import Deliveries, Step
-from callfs.fs.handles.chmod import log_mode_change
+from callfs.fs.handles.chmod import RecentWrites, log_if_ignored, needs_mark
 from callfs.fs.handles.context import Entry, OnResult
 from callfs.fs.handles.file import File, SessionState
 from callfs.fs.handles.modes import CreationModes
@@ -39,7 +39,7 @@ from callfs.metadata.decisions.namespace.readers import copied_mode
 from callfs.metadata.upload_marks import mark_name
 from callfs.model import Inode, Preconditions, Principal
 from callfs.runtime.deferreds import Signal
-from callfs.sharing import is_explicit, is_private
+from callfs.sharing import ignores_local_modes, is_private
 
 MAX_FILES_PER_USER = 1024
 """Maximum number of open files in all of a user's sessions in one process. A reader can buffer several MiB."""
@@ -174,6 +174,7 @@ class HandleTable:
     def __init__(self, state: SessionState) -> None:
         self.state = state
         self._modes = CreationModes(state)
+        self._writes = RecentWrites(state.context.now)
         self._interruptions = Interruptions(state)
 
     @property
@@ -358,7 +359,6 @@ class HandleTable:
         file.is_exclusive = OpenMode.EXCLUSIVE in mode or OpenMode.TRUNCATE not in mode
         inherited = await inherited_mode(state.context, state.principal, path, file.parent_id)
         file.mode = self._modes.of_file(path, permissions) if inherited is None else inherited
-        file.inherits_privacy = inherited is not None and is_private(inherited)
         self._modes.note_file(path, file, is_guarded=inherited is None and is_private(file.mode))
         await self._modes.protect_copied_directories(self._session, path)
         return file
@@ -368,10 +368,17 @@ class HandleTable:
         file = handle.file
         try:
             if handle.has_changed or (handle.is_writable and file.writers == 1):
-                await file.publish(stays_open=file.writers + file.readers > 1)
+                await self.publish(file, stays_open=file.writers + file.readers > 1)
                 self._interruptions.forget(file.path)
         finally:
             await self._release(handle)
+
+    async def publish(self, file: File, stays_open: bool = True) -> None:
+        """See :meth:`File.publish`."""
+        is_new, has_changes = file.inode is None, file.is_dirty
+        await file.publish(stays_open)
+        if has_changes:
+            self._writes.note(file.path, file.inode if is_new else None)
 
     async def _release(self, handle: Handle) -> None:
         file = handle.file
@@ -387,7 +394,7 @@ class HandleTable:
         try:
             await handle.resize(size)
             if handle.file.writers == 1:
-                await handle.file.publish(stays_open=handle.file.readers > 0)
+                await self.publish(handle.file, stays_open=handle.file.readers > 0)
         finally:
             await self._release(handle)
 
@@ -445,38 +452,33 @@ class HandleTable:
         if file is not None and file.error is not None:
             raise file.error
         is_pending = file is not None and (file.is_dirty or file.is_removed)
+        if is_pending or mtime is not None:
+            self._writes.note(path)  # rsync sets the time and the mode of a directory before it writes into it
         if file is not None and is_pending and mtime is not None:
             file.set_mtime(mtime)
             mtime = None
         chain: Sequence[Inode] = ()
         if mode is not None:
             self._modes.forget(path)
-            with suppress(MetadataUnavailable):  # without the policy, a closed mode makes a new file private
+            with suppress(MetadataUnavailable):  # without the ancestors, a closed mode makes a new file private
                 chain = await self.state.context.metadata.get_chain(path)
-            if file is not None and is_pending and await self._set_pending_mode(file, mode, chain):
+            if file is not None and is_pending and (file.inode is None or file.is_removed):
+                self._set_new_mode(file, mode, chain)
                 return
         if (changes := AttributeChanges(mode=mode, mtime=mtime)).any():
             await self._set_stored_attributes(path, file, changes, chain)
 
-    async def _set_pending_mode(self, file: File, mode: int, chain: Sequence[Inode]) -> bool:
-        """Set the mode of a file with unpublished changes. Return false if the stored file is to get it instead."""
-        file.next_mode = None
-        if file.inode is None and file.inherits_privacy and not (is_private(mode) or is_explicit(chain)):
-            file.next_mode = mode
-            return True
-        if file.inode is None or file.is_removed:
-            file.mode = mode if self._reopens(file.path, None, mode) else copied_mode(chain, file.mode, mode)
-            log_mode_change(self.state.principal.user, file.path, None, mode, file.mode)
-            return True
-        if is_explicit(chain):
-            return False
-        if is_private(mode):
-            await file.make_private(mode)
-            return True
-        if is_private(file.mode):
-            file.next_mode = mode
-            return True
-        return False
+    def _set_new_mode(self, file: File, mode: int, chain: Sequence[Inode]) -> None:
+        """Set the mode with which a new file will be published."""
+        if self._reopens(file.path, None, mode):
+            file.mode = mode
+        elif is_private(mode) and not is_private(file.mode) and not ignores_local_modes(chain):
+            file.mode = mode
+            self._modes.guard(file.path, None)
+        else:
+            file.mode = copied_mode(file.mode, mode)
+        file.next_mode = mode if is_private(mode) and file.mode != mode and needs_mark(mode) else None
+        log_if_ignored(self.state.principal.user, file.path, mode, file.mode)
 
     def _reopens(self, path: str, stored: Inode | None, mode: int | None) -> bool:
         """Return whether a mode undoes the session's guess that a new file is private. That works only once."""
@@ -496,11 +498,18 @@ class HandleTable:
             etags = (file.inode.etag or "",)
         elif self.state.presence.has_left:
             etags = await self.state.presence.check(path, await self._find(path, for_removal=True))
-        may_open = stored is not None and is_explicit(chain) and self._reopens(path, stored, changes.mode)
-        if may_open and stored is not None:
-            etags = etags or (stored.etag or "",)
-        old_mode = None if stored is None else stored.mode
-        inode = await self.state.set_attributes(path, changes, old_mode, Preconditions(if_match=etags), may_open)
+        closes = opens = False
+        if stored is not None and (mode := changes.mode) is not None:
+            closes = is_private(mode) and not is_private(stored.mode)
+            if closes and not (self._writes.has_created(stored) and not ignores_local_modes(chain[:-1])):
+                closes = False
+                self._writes.check_chmod(await self._session.stat_for_removal(path), mode)
+            opens = self._reopens(path, stored, mode)
+            if (closes or opens) and not stored.is_directory:
+                etags = etags or (stored.etag or "",)
+        inode = await self.state.set_attributes(path, changes, Preconditions(if_match=etags), closes or opens)
+        if closes:
+            self._modes.guard(path, inode)
         for each in self._files_within(path):
             if each.path == path:
                 each.update(inode)
@@ -520,12 +529,14 @@ class HandleTable:
         if not access.may_change_new(path):
             await self.state.deliveries.note(self.state.principal, written.inode)
         self._modes.note_directory(path, permissions)
+        self._writes.note(path, written.inode)
 
     async def remove_directory(self, path: str) -> None:
         """Remove an empty directory."""
         self._check_no_changes_below(path)
         await self._session.remove(path, directory_expected=True)
         self._modes.forget(path)
+        self._writes.note(paths.parent(path))
 
     def _check_no_changes_below(self, path: str) -> None:
         if any(file.is_dirty and file.path != path for file in self._files_within(path)):
@@ -536,6 +547,7 @@ class HandleTable:
         file = self._changed_file(path)
         if file is None or file.inode is not None:
             await self._remove_stored(path)
+            self._writes.note(paths.parent(path))
         await self._forget(path)
         await self._interruptions.abandon(path)
 
@@ -579,7 +591,7 @@ class HandleTable:
             raise FileAlreadyExists(f"{destination} already exists")
         parent_id = await self._parent_id(destination)
         if (changed := self._changed_file(source)) is not None:
-            await changed.publish()
+            await self.publish(changed)
         await self._move(source, destination, overwrite)
         await self._forget(destination)
         self._modes.forget(source)
@@ -619,6 +631,7 @@ class HandleTable:
             )
             moved = await session.move(request)
             presence.note_own(inode, replaced, moved.inode)
+            self._writes.note_move(source, destination, is_replacing=replaced is not None)
             self._modes.forget_file(source)
             self._modes.forget_file(destination)
             if created is not None and moved.was_closed:  # the editor may yet give it the mode of the shared file

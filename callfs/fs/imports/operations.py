@@ -6,7 +6,6 @@ from typing import Annotated
 
 import msgspec
 
-from callfs.sharing import Sharing
 
 MAX_OPERATIONS = 4096
 """The maximum number of paths or operations in a request."""
@@ -38,7 +37,7 @@ class Existing(msgspec.Struct, frozen=True, array_like=True):
     :param mark: :data:`MOVED`, a value of :func:`origin_mark`, or ``None`` if the entry was not imported.
     :param headers: the stored headers of a file's content or a directory's marker.
     :param is_implicit: whether it is a directory that S3 clients see only as a prefix of other keys.
-    :param sharing: the sharing policy that a directory sets itself.
+    :param ignores_modes: for an inspected directory, see :func:`callfs.sharing.ignores_local_modes`.
     """
 
     id: str
@@ -52,7 +51,7 @@ class Existing(msgspec.Struct, frozen=True, array_like=True):
     content_type: str | None = None
     headers: dict[str, str] = {}
     is_implicit: bool = False
-    sharing: Sharing | None = None
+    ignores_modes: bool = False
 
     @property
     def version(self) -> str:

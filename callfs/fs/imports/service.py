@@ -38,7 +38,7 @@ from callfs.metadata.system_attributes import IMPORTED, of_content
 from callfs.metadata.user_attributes import with_changes
 from callfs.model import NO_PRECONDITIONS, ROOT_USER, Inode, Preconditions, Principal
 from callfs.runtime.in_flight import map_in_order
-from callfs.sharing import Intent, is_private, own_sharing
+from callfs.sharing import Intent, ignores_local_modes, is_private
 from callfs.storage.content.copy_blob import iter_chunks
 from callfs.telemetry import tracing
 
@@ -65,7 +65,13 @@ class Imports:
         """Return the entry at each path, or ``None`` if there is none."""
         self._check(targets)
         found = await map_in_order(targets, self._context.metadata.get, _MAX_CONCURRENT)
-        return [None if inode is None else _describe(inode) for inode in found]
+        return [None if inode is None else await self._inspected(inode) for inode in found]
+
+    async def _inspected(self, inode: Inode) -> Existing:
+        if not inode.is_directory:
+            return _describe(inode)
+        chain = await self._context.metadata.get_chain(inode.path)
+        return replace(_describe(inode), ignores_modes=ignores_local_modes(chain))
 
     async def execute(self, operations: Sequence[Operation]) -> list[Result]:
         """Execute operations, and return their results. Directories are created first, from the top down."""
@@ -232,8 +238,6 @@ def _describe(inode: Inode) -> Existing:
     headers = dict(of_content(inode.headers) or {})
     mark, entry = headers.pop(IMPORTED, None), (inode.id, inode.mode, inode.owner, inode.mtime)
     if inode.blob is None:
-        return Existing(
-            *entry, mark=mark, headers=headers, is_implicit=is_implicit(inode), sharing=own_sharing(inode)
-        )
+        return Existing(*entry, mark=mark, headers=headers, is_implicit=is_implicit(inode))
     sha256 = inode.blob.known_sha256() or b""
     return Existing(*entry, inode.etag, inode.size, sha256, mark, inode.content_type, headers)

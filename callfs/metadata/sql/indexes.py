@@ -8,11 +8,11 @@ from collections.abc import Callable, Mapping
 
 from callfs.metadata.history.items import HIDDEN_DIRECTORIES, Kind
 from callfs.metadata.selections import Selection
-from callfs.metadata.system_attributes import HISTORY_POLICY, QUOTA, STORAGE_POLICY
+from callfs.metadata.system_attributes import HISTORY_POLICY, QUOTA, SHARING, STORAGE_POLICY
 from callfs.permissions import OTHERS_MAY_READ
-from callfs.sharing import SHARING_ATTRIBUTE
 
-_POLICY_WORDS = (STORAGE_POLICY, HISTORY_POLICY, QUOTA, SHARING_ATTRIBUTE, "others_may_create")
+_POLICY_WORDS = (STORAGE_POLICY, HISTORY_POLICY, QUOTA, SHARING, "others_may_create")
+"""These must match the condition of the stored index, or else SQLite refuses the query."""
 
 
 def conditions(id_literal: Callable[[str], str], position: str) -> dict[Selection, str]:

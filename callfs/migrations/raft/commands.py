@@ -12,9 +12,9 @@ import msgspec
 
 from callfs.cluster.command_envelope import Request, encode_request
 from callfs.cluster.log.file import StoredLog
-from callfs.errors import CallFSError, ContentMoved, FileAlreadyExists, FileNotFound, PreconditionFailed
+from callfs.errors import CallFSError, Conflict, PermissionDenied, ContentMoved, FileAlreadyExists, FileNotFound, PreconditionFailed
 from callfs.formats import is_current
-from callfs.metadata.commands import Command, SettleClaim
+from callfs.metadata.commands import Command, Restore, SettleClaim
 from callfs.metadata.decisions.tree.quotas import NEEDED_ACCOUNTS
 from callfs.metadata.raft.execute import METADATA
 from callfs.migrations.exports import QueuedTask
@@ -27,7 +27,7 @@ _MODES = 2
 _MOVERS_CHARGED = 7
 """The lowest command version under which a move or a restore counted against the quota of its user."""
 _TODAYS_RULES = 10
-"""The lowest command version under which every command was accepted or refused as it is today."""
+"""The lowest command version under which, apart from sharing policies, today's rules applied."""
 
 _END_OF_TIME = 2**62
 _DROPPED = frozenset(("activate", "postpone_replication", "queue_repair"))
@@ -53,12 +53,14 @@ class Converted(NamedTuple):
     :param version: the command version of the old entry.
     :param after: the commands that complete its work, if it succeeds. They can wait until the end of the log.
     :param task: the replication task for the file in its result.
+    :param sharing: the sharing policy that it sets, which is empty if it unsets one.
     """
 
     entry: Entry
     version: int = 0
     after: Sequence[Command[Any]] = ()
     task: ReplicationTask | None = None
+    sharing: str | None = None
 
 
 def convert(entry: Entry) -> Converted:
@@ -70,16 +72,17 @@ def convert(entry: Entry) -> Converted:
     if entry.kind is not EntryKind.COMMAND:
         return Converted(entry)
     old = _REQUESTS.decode(entry.data)
-    data, after, task = old.command, [], None
+    data, after, task, sharing = old.command, [], None, None
     if old.client and data.startswith(METADATA):
         command = msgspec.msgpack.decode(data.removeprefix(METADATA), type=dict[str, Any])
         task = msgspec.convert(command.pop("replicate", None), ReplicationTask | None)
+        sharing = (command.pop("sharing") or "") if "sharing" in command else None
         after = _convert_command(command, old.version)
         if command.get("command") in _DROPPED:
             return Converted(Entry(entry.index, entry.term, EntryKind.NOOP, b""), old.version, after)
         data = METADATA + msgspec.msgpack.encode(command)
     request = encode_request(Request(old.client, old.sequence, old.lowest, old.at, data))
-    return Converted(Entry(entry.index, entry.term, entry.kind, request), old.version, after, task)
+    return Converted(Entry(entry.index, entry.term, entry.kind, request), old.version, after, task, sharing)
 
 
 def _convert_command(command: dict[str, Any], version: int) -> list[Command[Any]]:
@@ -111,9 +114,11 @@ def current_entries(stored: StoredLog) -> Sequence[Entry]:
     return entries if is_current(stored.format) else [convert(each).entry for each in entries]
 
 
-def may_have_been_accepted(version: int, error: CallFSError) -> bool:
+def may_have_been_accepted(version: int, command: Command[Any], error: CallFSError) -> bool:
     """Return whether a command that is refused today may have succeeded in its own release, on the same tree."""
     if isinstance(error, FileNotFound):
         return version < _MODES
+    if isinstance(command, Restore) and type(error) in (Conflict, PermissionDenied):
+        return True  # the policy ``modes`` let a private version of another user replace a shared file
     follows_from_tree = isinstance(error, ContentMoved | FileAlreadyExists | PreconditionFailed)
     return version < _TODAYS_RULES and not follows_from_tree and NEEDED_ACCOUNTS not in error.details

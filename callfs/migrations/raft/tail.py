@@ -5,6 +5,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from typing import Any, NamedTuple
 
+from msgspec.structs import replace
 from twisted.logger import Logger
 
 from callfs import paths
@@ -13,7 +14,7 @@ from callfs.cluster.interfaces import Outcome, SnapshotMeta, StateUnusable, Step
 from callfs.errors import CallFSError, LinkNotFound
 from callfs.ids import TokenBytes, new_inode_id
 from callfs.metadata.commands import Command, CreateDirectory, CreateFile, PutFile, WriteRecords
-from callfs.metadata.raft.codec import decode_command, decode_outcome
+from callfs.metadata.raft.codec import decode_command, decode_outcome, encode_command
 from callfs.metadata.raft.execute import METADATA, StatePart
 from callfs.metadata.raft.writer import StateWriter
 from callfs.metadata.refused_changes import REFUSED_CHANGES, RefusedChanges
@@ -21,6 +22,7 @@ from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.metadata.sqlite.queries import named_blobs
 from callfs.metadata.sqlite.transaction import Transaction
 from callfs.migrations.raft.commands import Converted, convert, may_have_been_accepted
+from callfs.migrations.raft.sharing import SharingPolicies, depends_on_policy
 from callfs.migrations.stores.replication_queue import commands_for
 from callfs.model import ROOT_INODE_ID, ROOT_USER, Principal
 from callfs.raft.messages import Entry
@@ -60,8 +62,9 @@ def apply_tail(
         steps = decode_steps([each.entry for each in converted])
     except UnsupportedEntry as error:
         raise StateUnusable(str(error)) from error
+    connection = state.writer(_BUSY_SECONDS)
     writer = StateWriter(
-        state.writer(_BUSY_SECONDS),
+        connection,
         directory=state.path.parent,
         busy_seconds=_BUSY_SECONDS,
         parts=parts,
@@ -69,9 +72,9 @@ def apply_tail(
         failpoint=no_failpoint,
     )
     with closing(writer):
-        last = steps[-1] if steps else writer.meta
-        outcomes = writer.apply([*steps, Step(last.index + 1, last.term)])
-    results = list(map(_result, converted, steps, outcomes[:-1], strict=True))
+        applied = list(_apply(writer, connection, converted, steps))
+        writer.apply([Step(writer.meta.index + 1, writer.meta.term)])
+    results = [_result(each, *result) for each, result in zip(converted, applied, strict=True)]
     with closing(state.writer(_BUSY_SECONDS)) as connection:
         connection.execute("BEGIN IMMEDIATE")
         transaction = Transaction(connection)
@@ -85,11 +88,31 @@ def apply_tail(
     return writer.meta
 
 
-def _result(converted: Converted, step: Step, outcome: Outcome) -> _Result:
+def _apply(
+    writer: StateWriter, connection: sqlite3.Connection, converted: Sequence[Converted], steps: Sequence[Step]
+) -> Iterator[tuple[Step, Outcome]]:
+    """Apply steps in batches. A batch ends before a command whose conversion must read the current state."""
+    policies, batch = SharingPolicies(), list[Step]()
+    for each, step in zip(converted, steps, strict=True):
+        if step.request is not None and (command := _command_of(step)) is not None and depends_on_policy(command):
+            yield from zip(batch, writer.apply(batch) if batch else (), strict=True)
+            data = METADATA + encode_command(policies.convert(command, each.sharing, Transaction(connection)))
+            batch = [replace(step, request=replace(step.request, command=data))]
+        else:
+            batch.append(step)
+    yield from zip(batch, writer.apply(batch) if batch else (), strict=True)
+
+
+def _command_of(step: Step) -> Command[Any] | None:
     request = step.request
     if request is None or not request.client or not request.command.startswith(METADATA):
+        return None
+    return decode_command(request.command.removeprefix(METADATA))
+
+
+def _result(converted: Converted, step: Step, outcome: Outcome) -> _Result:
+    if (command := _command_of(step)) is None:
         return _Result(converted)
-    command = decode_command(request.command.removeprefix(METADATA))
     if not isinstance(outcome, bytes):
         return _Result(Converted(converted.entry))  # its session had expired, under any rules
     try:
@@ -112,7 +135,7 @@ def _new_refusals(results: Sequence[_Result]) -> list[_Refusal]:
         if command is None or error is None or not hasattr(command, "principal"):
             continue
         # After the first such refusal, the tree differs from the one that the old version had.
-        if refusals or may_have_been_accepted(converted.version, error):
+        if refusals or may_have_been_accepted(converted.version, command, error):
             refusals.append((converted.entry.index, command, error))
     return refusals
 

@@ -17,7 +17,6 @@ from callfs.fs.links.shared import ListedLink, link_id
 from callfs.fs.links.tokens import parse_token, token_hash
 from callfs.fs.types import IssuedLink
 from callfs.model import MAX_LINK_USES, UNLIMITED_USES, InodeType, LinkKind, LinkTerms
-from callfs.sharing import is_explicit
 from callfs.telemetry.metrics import Metrics
 from callfs.web import response_headers
 from callfs.web.bodies import JsonBody, decode, reject_body
@@ -52,8 +51,7 @@ class LinkOrder(JsonBody, frozen=True, kw_only=True):
     :param max_uses: 0 means unlimited. Defaults to 1, or to the maximum for uploads.
     :param password: required before anything about the target is revealed.
     :param kind: for a directory: download its contents, or upload files into it.
-    :param include_private: whether a download link to a directory shows your private entries in it. The default is
-        false under explicit sharing, and otherwise true.
+    :param include_private: whether a download link to a directory shows your private entries in it.
     """
 
     max_bytes = MAX_BODY_BYTES + _MAX_ESCAPE_BYTES * paths.MAX_PATH_BYTES
@@ -183,10 +181,7 @@ class LinkResource:
             return LinkTerms(kind=LinkKind.UPLOAD, max_uses=uses)
         if not inode.is_directory:
             return LinkTerms(max_uses=uses)
-        include_private = options.include_private
-        if include_private is None:
-            include_private = not is_explicit((await session.access(path)).chain)
-        return LinkTerms(kind=LinkKind.FOLDER, max_uses=uses, omits_private=not include_private)
+        return LinkTerms(kind=LinkKind.FOLDER, max_uses=uses, omits_private=not options.include_private)
 
     @route(router, "/v1/links", parameters=(_ALL, _BELOW, LIMIT, CURSOR))
     @Operation("listLinks", "links", errors=(400, 403), returns=OwnLinks)

@@ -109,7 +109,7 @@ class Access(Struct, omit_defaults=True):
     :param links: the working links of all users that lead to the path, or null with links=false.
     :param copy_is_private: the answer to copy_to, or null without it.
     :param copy_intent: with copy_to, what the intent source means for that copy: keep, private, or source if it
-        leaves a home or a share, so that the sharing policy at its destination decides.
+        leaves a home or a share, and gets the readers of its destination.
     :param public_below: the descendants that have their own grant to anyone, if any. Absent with links=false.
     :param may_share: present if you lack manage, but own this private directory and may grant members up to write.
     :param signing_keys: the keys of all users whose tokens can reach the path, if any. Absent with links=false.

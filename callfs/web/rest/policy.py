@@ -18,7 +18,6 @@ from callfs.metadata.storage.policy import MAX_S3_AFTER, MAX_SHARDS_FROM, MAX_SU
 from callfs.model import Level, Principal
 from callfs.paths import ROOT
 from callfs.publishing import Publishers
-from callfs.sharing import Sharing
 from callfs.web.bodies import JsonBody
 from callfs.web.messages import Request
 from callfs.web.query import Parameter
@@ -29,7 +28,8 @@ from callfs.web.schemas import Count, DateTime, documented
 from callfs.web.semantics.dates import rfc3339
 
 _DRY_RUN = Parameter("dry_run", "Change nothing, and estimate the space that the change needs.", bool, False)
-_PARTS = ["storage", "history", "quota", "child_quota", "others_may_create", "sharing"]
+_EXPLICIT = "explicit"
+_PARTS = ["storage", "history", "quota", "child_quota", "others_may_create"]
 _Zones = Annotated[int, documented(minimum=0, maximum=MAX_SURVIVE)]
 
 
@@ -76,7 +76,7 @@ class PolicyChange(JsonBody, frozen=True):
     :param child_quota: the limits of each subdirectory that does not set them itself.
     :param others_may_create: whether users without a grant may create entries. null inherits the value.
     :param may_publish: who may publish in a top-level directory. null leaves it to s3.managers_may_publish.
-    :param sharing: with explicit, only sharing actions change who can read. null inherits the value.
+    :param sharing: explicit is the only rule, so this changes nothing. modes is refused.
     """
 
     max_bytes = 16 * 1024
@@ -213,7 +213,7 @@ class Policy(Struct):
     :param history_warnings: the history fields that have no effect, and why.
     :param quota_warnings: says so if the directory's quota is below its usage.
     :param estimate: present with dry_run.
-    :param sharing: null if it is inherited.
+    :param sharing: always explicit.
     """
 
     path: str
@@ -225,7 +225,7 @@ class Policy(Struct):
     warnings: list[str]
     history_warnings: list[str]
     quota_warnings: list[str]
-    sharing: str | None
+    sharing: str
     estimate: PolicyEstimate | UnsetType = UNSET
 
 
@@ -320,14 +320,17 @@ class PolicyResource:
 
 def _parse(body: PolicyChange) -> Change:
     storage, history = msgspec.to_builtins(body.storage), msgspec.to_builtins(body.history)
-    sharing = Sharing(body.sharing) if isinstance(body.sharing, str) else body.sharing
+    if body.sharing == "modes":
+        raise BadRequest(
+            "the sharing policy modes no longer exists; make entries private with 'callfs put --private', "
+            "'callfs chmod o-r' or X-CallFS-Readers: private"
+        )
     return Change(
         storage=StoragePolicy(**storage),
         unset=_unset(storage),
         quota=body.quota,
         history=HistoryPolicy(**history),
         unset_history=_unset(history),
-        sharing=sharing,
         child_quota=body.child_quota,
     )
 
@@ -351,14 +354,13 @@ def _describe(
         history=_EffectiveHistory(**_values(view.history.effective)),
         held=held and _Held(held[0], rfc3339(held[1])),
         s3=None if bucket is None else _bucket(bucket),
-        sharing=_Value(**asdict(view.sharing)),
+        sharing=_Value(_EXPLICIT, None),
         may_publish=_Value(**asdict(view.may_publish)) if view.may_publish.source else UNSET,
     )
     storage, history = _Storage(**msgspec.to_builtins(view.own)), msgspec.convert(view.history.own, _History)
     quotas = Quota.of(view.quota), Quota.of(view.child_quota)
-    sharing = str(view.sharing.value) if view.sharing.source == path else None
     return Policy(
-        path, storage, *quotas, history, effective, view.warnings, view.history.warnings, excess, sharing, estimate
+        path, storage, *quotas, history, effective, view.warnings, view.history.warnings, excess, _EXPLICIT, estimate
     )
 
 

@@ -1,5 +1,5 @@
 """
-Under explicit sharing, the owner of a private directory can share it with the members of its parent.
+The owner of a private directory can share it with the members of its parent.
 
 A *member* is a user or group whose grants reach the parent. Members could read the directory if its owner made it
 not private, so these grants reveal nothing that the owner could not reveal anyway.
@@ -13,7 +13,7 @@ from callfs.metadata.accounts import USERS, is_name
 from callfs.metadata.decisions.facts import Facts
 from callfs.model import Inode, Level
 from callfs.permissions import Access
-from callfs.sharing import is_explicit, is_private
+from callfs.sharing import is_private
 
 
 def shares_as_owner(access: Access) -> bool:
@@ -22,7 +22,7 @@ def shares_as_owner(access: Access) -> bool:
     if not directory.is_directory or not is_private(directory.mode) or directory.owner != principal.user:
         return False
     # Grants outlast a key, so the key needs the same level as for any other grant.
-    return access.level == Level.WRITE and principal.level >= Level.MANAGE and is_explicit(access.chain)
+    return access.level == Level.WRITE and principal.level >= Level.MANAGE
 
 
 def is_member(subject: str, groups: Sequence[str], ancestors: Sequence[Inode]) -> bool:

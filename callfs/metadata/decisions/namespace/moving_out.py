@@ -1,4 +1,4 @@
-"""The rule of explicit sharing that only a manager can take other users' entries out of a share."""
+"""The rule that only a manager can take other users' entries out of a share."""
 
 from collections.abc import Sequence
 
@@ -10,7 +10,6 @@ from callfs.metadata.decisions.tree.charges import leaves_reach
 from callfs.metadata.history.policy import rule_of
 from callfs.model import Inode, Level
 from callfs.permissions import Access
-from callfs.sharing import is_explicit
 
 
 def check_may_move_out(source: Access, destination: Sequence[Inode], foreign_entries: int, at: int) -> None:
@@ -23,7 +22,7 @@ def check_may_move_out(source: Access, destination: Sequence[Inode], foreign_ent
     principal, inode, ancestors = source.principal, source.inode, source.chain[:-1]
     if inode.owner == principal.user and not foreign_entries:
         return
-    if ancestors[-1].id == destination[-1].id or not (is_explicit(ancestors) or is_explicit(source.chain)):
+    if ancestors[-1].id == destination[-1].id:
         return
     # The limits of a key do not count, because the user may have another.
     user = replace(principal, level=Level.MANAGE, scope=paths.ROOT)
@@ -31,10 +30,7 @@ def check_may_move_out(source: Access, destination: Sequence[Inode], foreign_ent
     gains_manage = not manages and Access.along(user, (*destination, inode)).may_destroy(foreign_entries)
     before, after = rule_of(ancestors, at), rule_of(destination, at)
     loses_history = after.keep < before.keep or (before.overwrites and not after.overwrites)
-    loses_policy = is_explicit(ancestors) and not is_explicit(destination)
-    is_leaving = (
-        gains_manage or loses_history or loses_policy or leaves_reach(principal.user, ancestors, destination)
-    )
+    is_leaving = gains_manage or loses_history or leaves_reach(principal.user, ancestors, destination)
     if is_leaving and not source.may_destroy(foreign_entries):
         subject = f"something in {inode.path}" if inode.owner == principal.user else inode.path
         raise PermissionDenied(

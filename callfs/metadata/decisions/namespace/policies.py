@@ -1,8 +1,7 @@
-"""The decision that changes a directory's storage policy, history policy, sharing policy and quotas."""
+"""The decision that changes a directory's storage policy, history policy and quotas."""
 
 from collections.abc import Sequence
 
-from msgspec import UNSET
 from msgspec.structs import replace
 
 from callfs import paths
@@ -29,13 +28,10 @@ from callfs.metadata.storage.walks import TIERING, WALKS, restart
 from callfs.metadata.system_attributes import KEPT_SINCE, with_attribute
 from callfs.model import Inode
 from callfs.permissions import Access
-from callfs.sharing import SHARING_ATTRIBUTE
 
 
 def set_directory(command: SetDirectory, facts: Facts) -> Decision:
     """Decide :class:`SetDirectory`."""
-    if command.sharing is not UNSET and not command.principal.is_admin:
-        raise PermissionDenied("only administrators may change the sharing policy")
     is_delegated = bool(command.quota) and _manages_child_quota(command, facts)
     needs_admin = command.storage != NO_POLICY or command.unset or command.child_quota
     if not command.principal.is_admin and (needs_admin or (command.quota and not is_delegated)):
@@ -59,8 +55,6 @@ def set_directory(command: SetDirectory, facts: Facts) -> Decision:
     if command.child_quota:
         changed = with_child_quota(changed, changed_quota(child_quota(directory), command.child_quota))
         effects += index_child_quota(changed)
-    if command.sharing is not UNSET:
-        changed = with_attribute(changed, SHARING_ATTRIBUTE, command.sharing and command.sharing.value)
     if changed == directory:
         return Decision(directory)
     changed = replace(changed, ctime=command.at, generation=directory.generation + 1)

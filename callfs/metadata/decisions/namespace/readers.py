@@ -11,7 +11,7 @@ from typing import NamedTuple
 from callfs.errors import PermissionDenied
 from callfs.model import FILE_MODE, Inode, Principal
 from callfs.permissions import OTHERS_MAY_READ, owns
-from callfs.sharing import Intent, closed, is_explicit, is_private
+from callfs.sharing import Intent, closed, ignores_local_modes, is_private
 
 
 class Relation(enum.Enum):
@@ -60,21 +60,17 @@ def decide_readers(
     """
     Return the readers of the entry that a request puts at a path.
 
-    :param ancestors: the existing ancestors of the path, which determine the sharing policy.
+    :param ancestors: the existing ancestors of the path.
     :param source: the mode and owner of the moved entry, or those that a new one would have by itself.
     :raises callfs.errors.PermissionDenied: private content would overwrite another user's file.
     """
-    explicit = is_explicit(ancestors)
-    must_close = intent is Intent.PRIVATE or (intent in (Intent.LOCAL, Intent.SOURCE) and not explicit)
     if predecessor is not None and predecessor.relation is Relation.OVERWRITE:
-        # A download from a home or share is closed, and uploading it again must not lock anybody out.
-        is_returning = intent is Intent.LOCAL and any(is_private(each.mode) for each in ancestors)
-        return _overwritten(principal, path, predecessor, must_close and not is_returning)
-    if must_close:
+        return _overwritten(principal, path, predecessor, intent is Intent.PRIVATE)
+    if intent is Intent.PRIVATE or (intent is Intent.LOCAL and not ignores_local_modes(ancestors)):
         source = Readers(closed(source.mode), source.owner)
     if predecessor is None:
         return source
-    return _inherited(principal, source, predecessor, explicit)
+    return _inherited(principal, source, predecessor)
 
 
 def _overwritten(principal: Principal, path: str, file: Predecessor, must_close: bool) -> Readers:
@@ -85,9 +81,9 @@ def _overwritten(principal: Principal, path: str, file: Predecessor, must_close:
     return Readers(closed(file.mode), file.owner, gets_links=True, gets_versions=True)
 
 
-def _inherited(principal: Principal, source: Readers, predecessor: Predecessor, explicit: bool) -> Readers:
+def _inherited(principal: Principal, source: Readers, predecessor: Predecessor) -> Readers:
     is_save = predecessor.relation is Relation.SAVE
-    is_same_document = is_save or (predecessor.relation is Relation.UPLOAD and explicit)
+    is_same_document = is_save or predecessor.relation is Relation.UPLOAD
     is_narrower = is_private(source.mode) and not (
         is_private(predecessor.mode) and source.owner in (principal.user, predecessor.owner)
     )
@@ -102,16 +98,14 @@ def _inherited(principal: Principal, source: Readers, predecessor: Predecessor, 
         passes_owner = is_same_document
     else:
         # A writer must not give another user's file a new owner, who could move it out and destroy it.
-        passes_owner = explicit and is_same_document and source.owner == principal.user
+        passes_owner = is_same_document and source.owner == principal.user
     if passes_owner and not is_narrower:  # a new owner could read the private source
         owner = predecessor.owner
     # An owner can hide a file with its versions, so those of another owner stay in the trash.
-    keeps_versions = not explicit or owner == predecessor.owner
+    keeps_versions = owner == predecessor.owner
     return Readers(mode, owner, is_save and not is_narrower, is_same_document and keeps_versions)
 
 
-def copied_mode(chain: Sequence[Inode], current: int, requested: int) -> int:
+def copied_mode(current: int, requested: int) -> int:
     """Return the mode that results from a client's ``chmod``, which may only be copying a local mode."""
-    if is_explicit(chain):
-        return requested & ~OTHERS_MAY_READ | current & OTHERS_MAY_READ
-    return requested
+    return requested & ~OTHERS_MAY_READ | current & OTHERS_MAY_READ

@@ -80,7 +80,7 @@ from callfs.metadata.history.reader_periods import with_reader_periods
 from callfs.model import Inode, Level, Preconditions
 from callfs.permissions import Access, may_change_owner
 from callfs.publishing import publication_of
-from callfs.sharing import Intent, is_explicit, is_private
+from callfs.sharing import Intent, is_private
 
 
 def move(command: Move, facts: Facts) -> Decision:
@@ -93,14 +93,15 @@ def move(command: Move, facts: Facts) -> Decision:
     if command.attributes.any() and not is_delivery:
         check_may_write(access)
     inode, ancestors = access.inode, access.chain[:-1]
+    requested_mode = command.attributes.mode
     if command.readers is Intent.LOCAL and command.destination == command.source:
-        command = _with_copied_mode(command, access)
+        command = _with_copied_mode(command, inode)
     mode = command.attributes.mode
     if is_delivery and inode.is_directory and mode is not None and is_private(mode) != is_private(inode.mode):
         check_may_write(access)  # the directory may hold the files of others by now
     _check_attributes(command, access, facts)
     if command.destination == command.source:
-        return _set_attributes(command, inode, ancestors, facts)
+        return _set_attributes(command, inode, ancestors, facts, ignores_mode=mode != requested_mode)
     if inode.is_directory and paths.is_within(command.destination, inode.path):
         raise BadRequest("a directory can't be moved into itself")
     lookup = resolve_path(facts, command.destination, command.principal)
@@ -110,9 +111,7 @@ def move(command: Move, facts: Facts) -> Decision:
     succession = None
     if command.readers is not None:
         succession = succession_of_move(command, inode, lookup, facts)
-        # Without explicit sharing, a plain move can take another user's file to any private place.
-        if command.save_began is not None or command.readers is not Intent.KEEP or is_explicit(lookup.ancestors):
-            _check_mode(succession.readers.mode, access, facts)
+        _check_mode(succession.readers.mode, access, facts)
     check_inside(lookup.ancestors, command.destination, Preconditions(inside=command.destination_inside))
     check_stays_inside(access.chain, command.destination, command.at)
     for chain in (access.chain, lookup.chain):
@@ -140,10 +139,13 @@ def move(command: Move, facts: Facts) -> Decision:
     return Decision(result, (*charges, *effects, *tracking, *departure, *privacy, *vacancy))
 
 
-def _set_attributes(command: Move, inode: Inode, ancestors: Sequence[Inode], facts: Facts) -> Decision:
+def _set_attributes(command: Move, inode: Inode, ancestors: Sequence[Inode], facts: Facts, ignores_mode: bool) -> Decision:
     check_preconditions(inode, command.preconditions)
     _check_locks(command, (*ancestors, inode), facts, command.source, renames=False)
     changed = _updated_inode(command, inode, inode.parent_id)
+    if command.attributes.mode is not None:
+        mark = "1" if ignores_mode and not is_private(changed.mode) else None
+        changed = system_attributes.with_attribute(changed, system_attributes.IGNORED_MODE, mark)
     changed = with_reader_periods(inode, changed, ancestors, command.at)
     saving: Sequence[Effect] = ()
     is_opened = is_private(inode.mode) and not is_private(changed.mode)
@@ -159,10 +161,10 @@ def _set_attributes(command: Move, inode: Inode, ancestors: Sequence[Inode], fac
     return Decision(Moved(changed), (ChangeInode(changed), *entries.effects(), *appends, *privacy, *saving))
 
 
-def _with_copied_mode(command: Move, access: Access) -> Move:
+def _with_copied_mode(command: Move, inode: Inode) -> Move:
     if command.attributes.mode is None:
         return command
-    mode = copied_mode(access.chain, access.inode.mode, command.attributes.mode)
+    mode = copied_mode(inode.mode, command.attributes.mode)
     return msgspec.structs.replace(command, attributes=msgspec.structs.replace(command.attributes, mode=mode))
 
 
@@ -219,7 +221,7 @@ def _check_attributes(command: Move, access: Access, facts: Facts) -> None:
     if command.attributes.owner is not None and not may_set_owner:
         raise PermissionDenied("only administrators may change the owner")
     is_copied = command.readers is Intent.LOCAL and command.destination == command.source
-    if not (is_copied and is_explicit(access.chain)):  # such a mode cannot change the readers
+    if not is_copied:  # such a mode cannot change the readers
         _check_mode(command.attributes.mode, access, facts)
     headers = command.attributes.headers or {}
     sets_headers = command.attributes.content_type is not None or len(property_names(headers)) < len(headers)

@@ -13,7 +13,7 @@ from callfs.metadata.decisions.namespace.succession import Succession, with_read
 from callfs.metadata.decisions.tree.lookup import PathLookup
 from callfs.model import Inode, Level
 from callfs.permissions import Access
-from callfs.sharing import Intent, is_explicit, is_private
+from callfs.sharing import Intent
 
 
 def succession_of_move(command: Move, inode: Inode, lookup: PathLookup, facts: Facts) -> Succession:
@@ -40,7 +40,7 @@ def _over_existing(command: Move, inode: Inode, source: Readers, lookup: PathLoo
         readers = readers._replace(mode=requested.mode)  # a sharing action
     if requested.owner is not None:
         readers = readers._replace(owner=requested.owner)
-    if predecessor is None or predecessor.relation is not Relation.SAVE:
+    if predecessor.relation is not Relation.SAVE:
         return Succession(readers)
     effects: Sequence[Effect] = ()
     if command.save_began is not None and not readers.gets_links:
@@ -48,15 +48,11 @@ def _over_existing(command: Move, inode: Inode, source: Readers, lookup: PathLoo
     return Succession(readers, effects, replaced.id, replaced, None, is_young(inode, command.at))
 
 
-def _as_predecessor(command: Move, inode: Inode, source: Readers, lookup: PathLookup) -> Predecessor | None:
-    """Return the replaced entry, unless the moved one inherits nothing from it."""
+def _as_predecessor(command: Move, inode: Inode, source: Readers, lookup: PathLookup) -> Predecessor:
+    """Return the replaced entry, with its relation to the moved one."""
     replaced, is_editor = lookup.chain[-1], command.save_began is not None
     # A grant can permit deleting a file without permitting to write it. Its links must not serve other content.
     could_overwrite = not (inode.is_directory or replaced.is_directory) and lookup.access.level >= Level.WRITE
-    if not (is_editor or is_explicit(lookup.ancestors)):
-        if could_overwrite and not is_private(source.mode) and command.attributes.mode is None:
-            return Predecessor(replaced.mode, replaced.owner, Relation.NAMESAKE)
-        return None
     # A file that replaces its previous backup has its own owner and links.
     if could_overwrite and not is_backup_of(command.destination, command.source):
         return Predecessor(replaced.mode, replaced.owner, Relation.SAVE, passes_mode=is_editor)

@@ -63,7 +63,7 @@ from callfs.metadata.system_attributes import (
 )
 from callfs.model import FIRM_ID, NO_PRECONDITIONS, Inode, Level, Preconditions, Principal
 from callfs.permissions import OTHERS_MAY_READ, Access, owns
-from callfs.sharing import is_explicit, is_private
+from callfs.sharing import is_private
 
 NEEDS_COPY = "needs_copy"
 NEEDS_SINGLE_FILES = "needs_single_files"
@@ -334,9 +334,9 @@ def file_to_succeed(access: ItemAccess, retained: Retained, existing: Access) ->
 
 
 def check_stays_shared(principal: Principal, item: Inode, chain: Sequence[Inode]) -> None:
-    """Under explicit sharing, refuse to replace a shared file with another user's private version."""
+    """Refuse to replace a shared file with another user's private version."""
     closes = is_private(item.mode) and not is_private(chain[-1].mode) and not item.is_directory
-    if closes and not owns(principal, item.owner) and is_explicit(chain):
+    if closes and not owns(principal, item.owner):
         raise PermissionDenied(
             f"this version is private to {item.owner}, so restoring it would lock others out of {chain[-1].path}"
         )
@@ -344,12 +344,12 @@ def check_stays_shared(principal: Principal, item: Inode, chain: Sequence[Inode]
 
 def with_owner_of_document(version: Inode, chain: Sequence[Inode]) -> Inode:
     """
-    Return a version as the successor of the file at the end of a chain. Under explicit sharing, the owner stays.
+    Return a version as the successor of the file at the end of a chain, whose owner stays.
 
     :raises callfs.errors.Conflict: the version is private to another user.
     """
     file = chain[-1]
-    if version.owner == file.owner or not is_explicit(chain):
+    if version.owner == file.owner:
         return version
     if is_private(version.mode):
         raise Conflict(

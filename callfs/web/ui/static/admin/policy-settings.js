@@ -9,11 +9,6 @@ import { changedSettings, COUNT, DURATION, FLAG, QUOTA_SETTINGS, Settings, SIZE,
 const ESTIMATE_MS = 5000;
 const PUBLISHER_NAMES = { administrators: "Administrators", managers: "Managers of the folder", writers: "Managers and writers" };
 const PUBLISHERS = { ...TEXT, show: (value) => PUBLISHER_NAMES[value], options: [["", "The server's setting"], ...Object.entries(PUBLISHER_NAMES)] };
-const SHARING_NAMES = { explicit: "Explicit (recommended)", modes: "By file modes" };
-const SHARING = { ...TEXT, show: (value) => SHARING_NAMES[value], options: [["", "Inherit"], ...Object.entries(SHARING_NAMES)] };
-const SHARING_NOTE =
-  "Explicit sharing is recommended: saving or uploading a file never changes who can read it, and only managers can move other people's files out of a share. " +
-  "The price is that local modes and SFTP's chmod no longer make anything private. Switching changes no existing readers.";
 
 const QUOTA_HINTS = {
   quota: "The quotas of the folders above also apply.",
@@ -42,7 +37,6 @@ export const PARTS = {
   },
   quota: { title: "Quota", settings: QUOTA_SETTINGS },
   child_quota: { title: "Quota of each subfolder", settings: QUOTA_SETTINGS },
-  sharing: { title: "Sharing", note: SHARING_NOTE, settings: [{ name: "sharing", label: "Sharing policy", kind: SHARING, hint: SHARING_NOTE }] },
   others_may_create: {
     title: "Access",
     settings: [{ name: "others_may_create", label: "Others may create entries", kind: FLAG, hint: "Applies to users without a grant." }],

@@ -25,8 +25,8 @@ export async function withFreeName(path, isFolder, attempt) {
   }
 }
 
-/** Return whether a folder's history keeps a replaced file. For a move, the trash suffices. */
-export async function keepsReplaced(folder, isMove, signal) {
+/** Return whether a folder's history keeps a replaced file. A move keeps it wherever there is a trash. */
+async function keepsReplaced(folder, isMove, signal) {
   const { keep, overwrites } = (await get(urlOf(folder, {}, "policy"), signal)).effective.history;
   return keep.value > 0 && (isMove || overwrites.value);
 }
@@ -47,7 +47,7 @@ function LinkWarning({ paths }) {
 
 /** Says what becomes of the files at `paths` and their links if they are replaced. It warns until it knows better. */
 export const ReplaceWarning = ({ paths, isMove }) => html`
-  <${VersionWarning} paths=${paths} isMove=${isMove} />${!isMove && html`<${LinkWarning} paths=${paths} />`}
+  <${VersionWarning} paths=${paths} isMove=${isMove} /><${LinkWarning} paths=${paths} />
 `;
 
 function VersionWarning({ paths, isMove }) {
@@ -56,7 +56,7 @@ function VersionWarning({ paths, isMove }) {
     (signal) => folders.length <= MAX_QUERIES && Promise.all(folders.map((folder) => keepsReplaced(folder, isMove, signal))),
     [folders.join("\n")],
   );
-  if (kept && kept.every(Boolean)) return html`<p class="hint">Replace keeps the old ${isMove ? "file in the trash" : "content as a version"}.</p>`;
+  if (kept && kept.every(Boolean)) return html`<p class="hint">Replace keeps the old content as a version.</p>`;
   const isCertain = kept && !kept.some(Boolean);
   return html`<p class="warning">${isCertain ? "No version is kept here. Replace cannot be undone." : "Replace cannot be undone where no version is kept."}</p>`;
 }

@@ -6,13 +6,12 @@ import { countText } from "../common/format.js";
 import { isWithin, join, nameOf, parentOf } from "../common/paths.js";
 import { html } from "../common/preact.js";
 import { notify } from "../common/toasts.js";
-import { sharingIn } from "../sharing/policy.js";
 import { AccessChange, changesAccess, Losers, namesOf, preview } from "../sharing/preview.js";
-import { conflictResolver, keepsReplaced, withFreeName } from "./conflicts.js";
+import { conflictResolver, withFreeName } from "./conflicts.js";
 import { startCopy } from "./copies.js";
 import { copyAndDelete } from "./copy-and-delete.js";
 import { isFolder, isPrivate } from "./kinds.js";
-import { describeDeletion, forEach, labelOf, restore } from "./operations.js";
+import { describeDeletion, forEach, labelOf } from "./operations.js";
 import { stat } from "./stat.js";
 
 const LOOKUPS_AT_ONCE = 20;
@@ -58,12 +57,6 @@ async function plan(entries, folder, options) {
 const sourcesOf = (steps) => steps.map(({ entry, path, overwrite }) => ({ source: entry.path, name: nameOf(path), overwrite }));
 const skippedText = (entries, steps) => (steps.length < entries.length ? ` Skipped ${countText(entries.length - steps.length, "item")}.` : "");
 
-/** Return the file that has just been replaced at a path, if the trash has it. */
-async function lastReplaced(path) {
-  const { items } = await get(urlOf(path, { kind: "replaced", limit: 1 }, "history"));
-  return items[0];
-}
-
 /** Ask before a move changes who has access. `refused` are the entries that only a manager may move. */
 async function confirmMove(moves, refused, change) {
   const effects = html`<${AccessChange} change=${change} />`;
@@ -86,9 +79,7 @@ async function confirmMove(moves, refused, change) {
 export async function move(entries, folder) {
   const movable = entries.filter((entry) => parentOf(entry.path) !== folder);
   if (!movable.length) return notify(`${labelOf(entries)} ${entries.length === 1 ? "is" : "are"} already in this folder.`);
-  // Under explicit sharing, a move over a file saves it: the links stay, and the old content becomes a version.
-  const savesOver = (await sharingIn(folder)) === "explicit";
-  const steps = await plan(movable, folder, { isMove: !savesOver });
+  const steps = await plan(movable, folder, { isMove: true });
   if (!steps) return;
   const change = await preview("move", sourcesOf(steps), { directory: folder });
   const [closed, needManage] = [new Set(change.private), new Set(change.needs_manage)];
@@ -96,26 +87,23 @@ export async function move(entries, folder) {
   const refused = moves.filter(({ path }) => needManage.has(path));
   if (!(await confirmMove(moves, refused, change))) return;
   const replaces = moves.some(({ overwrite }) => overwrite);
-  const hasTrash = replaces && !savesOver && (await keepsReplaced(folder, true));
   const moved = await forEach(moves.filter(({ path }) => !needManage.has(path)), ["move", "Moving"], async (entry) => {
     const { path, destination, overwrite } = entry;
     await call("PATCH", urlOf(path), { destination, overwrite });
-    return { ...entry, replaced: overwrite && hasTrash && (await lastReplaced(destination).catch(() => undefined)) };
+    return entry;
   });
   const text = `${moved.length ? `Moved ${labelOf(moved)}.` : ""}${skippedText(movable, steps)}`.trim();
   // Moving a saved file back would take the document's links and versions along.
-  const canUndo = moved.length > 0 && !(replaces && savesOver);
+  const canUndo = moved.length > 0 && !replaces;
   if (text) notify(text, canUndo ? () => undoMove(moved) : undefined);
   if (refused.length) await copyAndDelete(refused);
 }
 
-/** Move entries back, and restore the files that they replaced. */
+/** Move entries back. */
 async function undoMove(moved) {
-  const returned = await forEach(moved, ["move back", "Moving back"], async (entry, fail) => {
-    const { path, destination, overwrite, replaced, closes, mode } = entry;
+  const returned = await forEach(moved, ["move back", "Moving back"], async (entry) => {
+    const { path, destination, closes, mode } = entry;
     await call("PATCH", urlOf(destination), { destination: path, mode: closes ? mode : undefined });
-    if (replaced) await restore({ path: destination, version: replaced.version }).catch((error) => fail(error, destination));
-    else if (overwrite) fail(new Error("the file that was replaced is not in the trash"), destination);
     return entry;
   });
   if (returned.length) notify(`Moved ${labelOf(returned)} back.`);

@@ -13,7 +13,6 @@ import { checkedName, createNewFolder, markModified } from "../files/operations.
 import { stat } from "../files/stat.js";
 import { GrantForm, setGrant, subjectText } from "./access.js";
 import { ownFolderOf, suggestedName } from "./own-folder.js";
-import { sharingIn } from "./policy.js";
 import { Losers, preview } from "./preview.js";
 
 /**
@@ -149,11 +148,11 @@ export function FileGrantForm({ file, access, folder, onChanged, onMoved }) {
 function MoveAndGrantForm({ file, access, onMoved }) {
   const parent = parentOf(file.path);
   const manages = access.level === "manage";
-  // Without manage, only the owner of a private folder can grant, and only under explicit sharing.
+  // Without manage, only the owner of a private folder can grant.
   const isClosed = !manages || access.private.some(({ path }) => path === file.path);
   const { data: losers, error } = useLoad(async () => {
     if (!isClosed) return [];
-    if (access.owner !== access.user || !(manages || (await sharingIn(parent)) === "explicit")) return null;
+    if (access.owner !== access.user) return null;
     return losersOf(file);
   }, [isClosed]);
   if (error || losers === null) return html`<p class="hint">To share this file with a person, copy it to your own folder and share the copy.</p>`;

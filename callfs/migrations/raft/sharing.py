@@ -1,0 +1,119 @@
+"""
+Converts the commands of an old log whose result depended on the *sharing policy* of their directory.
+
+Up to format 7, that policy was ``explicit`` or ``modes``, which was the default. Each command is rewritten so that
+today's rules give the readers that its own release gave. That depends on the tree, so it happens just before the
+command is applied.
+"""
+
+from collections.abc import Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from callfs.errors import CallFSError, PermissionDenied
+from callfs.metadata.commands import Command, CreateDirectory, CreateFile, Move, PutFile, SetDirectory
+from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.decisions.namespace.grants import SetAccess
+from callfs.metadata.decisions.namespace.members import shares_as_owner
+from callfs.metadata.decisions.namespace.rename import move
+from callfs.metadata.system_attributes import SHARING
+from callfs.model import Inode, Level
+from callfs.permissions import Access
+from callfs.sharing import Intent, closed, is_private
+
+_CLOSED_SOURCES = (Intent.LOCAL, Intent.SOURCE)
+
+
+def depends_on_policy(command: Command[Any]) -> bool:
+    """Return whether :meth:`SharingPolicies.convert` must see a command."""
+    if isinstance(command, CreateFile | PutFile | CreateDirectory):
+        return command.readers in _CLOSED_SOURCES
+    return isinstance(command, Move | SetAccess | SetDirectory)
+
+
+class SharingPolicies:
+    """The sharing policies of one state, while its old log is applied."""
+
+    def __init__(self) -> None:
+        self._changed: dict[str, str] = {}
+        """The policies that the log has set, by inode ID. An empty one is inherited."""
+
+    def convert(self, command: Command[Any], new_policy: str | None, facts: Facts) -> Command[Any]:
+        """
+        Return the equivalent of the next command.
+
+        :param new_policy: the policy that the command sets, if any.
+        """
+        match command:
+            case CreateFile() | PutFile() | CreateDirectory():
+                return replace(command, readers=self._intent(command, facts.chain(command.path)))
+            case Move():
+                return self._move(command, facts)
+            case SetAccess():
+                chain = facts.chain(command.path)
+                if not self._is_explicit(chain) and shares_as_owner(Access.along(command.principal, chain)):
+                    return replace(command, principal=replace(command.principal, level=Level.WRITE))
+            case SetDirectory() if new_policy is not None and command.principal.is_admin:
+                directory = facts.chain(command.path)[-1]
+                if directory.path == command.path and directory.is_directory:
+                    self._changed[directory.id] = new_policy
+        return command
+
+    def _is_explicit(self, chain: Sequence[Inode]) -> bool:
+        for inode in reversed(chain):
+            if policy := self._changed.get(inode.id, (inode.headers or {}).get(SHARING)):
+                return policy == "explicit"
+        return False
+
+    def _intent(self, write: CreateFile | PutFile | CreateDirectory, chain: Sequence[Inode]) -> Intent:
+        exists = chain[-1].path == write.path
+        if self._is_explicit(chain) or (exists and chain[-1].is_directory):
+            return Intent.KEEP
+        is_returning = exists and write.readers is Intent.LOCAL and any(is_private(up.mode) for up in chain[:-1])
+        return Intent.KEEP if is_returning else Intent.PRIVATE
+
+    def _move(self, command: Move, facts: Facts) -> Move:
+        source, destination = facts.chain(command.source), facts.chain(command.destination)
+        if command.source == command.destination:
+            is_chmod = command.readers is Intent.LOCAL and not self._is_explicit(source)
+            return replace(command, readers=Intent.KEEP) if is_chmod else command
+        exists = destination[-1].path == command.destination
+        is_manager_needed = not self._is_explicit(source) and _lacks_only_manage(command, facts)
+        if not self._is_explicit(destination[:-1] if exists else destination):
+            if command.readers in _CLOSED_SOURCES:
+                command = replace(command, readers=Intent.PRIVATE)
+            if exists and command.readers is not None and command.save_began is None:
+                command, closes = _without_inheritance(command, source[-1], destination[-1])
+                is_manager_needed |= closes and _is_permitted(command, facts)
+        if is_manager_needed:
+            return replace(command, principal=replace(command.principal, is_limited_admin=True))
+        return command
+
+
+def _without_inheritance(command: Move, source: Inode, replaced: Inode) -> tuple[Move, bool]:
+    """Return a move that passes on privacy but no links, and whether it needed no permission to close its source."""
+    mode = command.attributes.mode
+    inherits_privacy = mode is None and is_private(replaced.mode) and not replaced.is_directory
+    if (inherits_privacy or command.readers is Intent.PRIVATE) and not is_private(mode or source.mode):
+        mode = closed(mode or source.mode)
+    changed = replace(command, readers=None, attributes=replace(command.attributes, mode=mode))
+    return changed, mode != command.attributes.mode and command.readers is Intent.KEEP
+
+
+def _lacks_only_manage(command: Move, facts: Facts) -> bool:
+    """Return whether a move is refused because it takes another user's entry out of a share."""
+    try:
+        move(command, facts)
+    except CallFSError as error:
+        return isinstance(error, PermissionDenied) and "needs" in error.details
+    return False
+
+
+def _is_permitted(command: Move, facts: Facts) -> bool:
+    """Return whether a move succeeds without its change of mode."""
+    try:
+        move(replace(command, attributes=replace(command.attributes, mode=None)), facts)
+    except CallFSError:
+        return False
+    return True
