@@ -31,7 +31,6 @@ def test_a_member_recovers_on_another_node(nodes):
     near, far = nodes
     with ExitStack() as stack:
         admin = stack.enter_context(Client(far.origin, far.keys["carol"]))
-        admin.set_sharing("/", "explicit")
         admin.set_policy("/", history=KEEP)
         dora_key, erin_key = (admin.add_user(name, restricted=True).key for name in ("dora", "erin"))
         admin.create_share("/team", {"user:dora": "write", "user:erin": "write"})

@@ -545,10 +545,10 @@ class PreservedSinceFormat5(PreservedSinceFormat4):
         with pytest.raises((FileNotFound, PermissionDenied)):
             old.client("device").read("/explicit/open.txt")
 
-    def test_sharing_policy(self, old):
-        for directory, readers in (("/explicit", "directory"), ("/explicit/modes", "private")):
+    def test_a_stored_sharing_policy_has_no_effect(self, old):
+        for directory in ("/explicit", "/explicit/modes"):
             response = old.http("bob").put(f"{directory}/new.txt", b"new", headers={"X-CallFS-Readers": "local"})
-            assert response["X-CallFS-Readers"] == readers
+            assert response["X-CallFS-Readers"] == "directory"
 
     def test_link_that_omits_private_entries(self, old):
         assert status_through_link(old, "with_private", "private.txt") == 200

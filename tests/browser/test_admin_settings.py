@@ -65,7 +65,7 @@ def test_a_storage_change_is_estimated_first(blank, start_daemon, request):
         alice.stored(f"{home}/small/{number}", bytes(10))
     sign_in(blank, daemon.origin, daemon.keys["carol"], f"admin/policies{home}")
     expect(blank.locator(".admin-part h2:visible")).to_have_text(
-        ["History", "Quota", "Quota of each subfolder", "Sharing", "Access", "Publishing"]
+        ["History", "Quota", "Quota of each subfolder", "Access", "Publishing"]
     )
     assert "zone" not in blank.locator("main").inner_text().lower()
     blank.get_by_text("Storage on more nodes").click()
@@ -104,7 +104,7 @@ def test_several_disks_show_the_storage_policy(blank, daemon):
     blank.route("**/v1/nodes", lambda route: route.fulfill(json={"nodes": [{"zone": "a"}, {"zone": "a"}]}))
     sign_in(blank, daemon.origin, daemon.keys["carol"], "admin/policies")
     expect(blank.locator(".admin-part h2:visible")).to_have_text(
-        ["History", "Storage", "Quota", "Quota of each subfolder", "Sharing", "Access"]
+        ["History", "Storage", "Quota", "Quota of each subfolder", "Access"]
     )
 
 

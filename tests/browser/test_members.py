@@ -1,4 +1,4 @@
-"""The web UI of a restricted member of a share with explicit sharing."""
+"""The web UI of a restricted member of a share."""
 
 from contextlib import closing
 from types import SimpleNamespace
@@ -22,7 +22,6 @@ def office(tmp_path_factory):
     with closing(Daemon(tmp_path_factory.mktemp("members"), {"limits": ROOMY_LIMITS})) as daemon:
         daemon.start()
         with Client(daemon.origin, daemon.keys["carol"]) as admin:
-            admin.set_sharing("/", "explicit")
             admin.set_policy("/", history={"keep": 86_400, "overwrites": True})
             keys = {name: admin.add_user(name, restricted=True).key for name in MEMBERS}
             with Client(daemon.origin, keys["dana"]) as dana, Client(daemon.origin, keys["erin"]) as erin:
@@ -308,14 +307,6 @@ def test_the_administrator(blank, office, team):
     entry(blank, "letter").wait_for()
 
     blank.goto(f"{office.daemon.origin}/#admin/policies{team}")
-    for choice, text, expected in (("modes", "By file modes", "modes"), ("", "Explicit", "explicit")):
-        button(blank, "Edit sharing").click()
-        expect(dialog(blank)).to_contain_text("SFTP's chmod no longer make anything private")
-        blank.get_by_label("Sharing policy").select_option(choice)
-        button(blank, "Save").click()
-        expect(row(blank, "Sharing policy")).to_contain_text(text)
-        assert office.admin.policy(team).sharing == expected
-
     office.admin.add_user("alex")
     office.admin.set_grants(team, {"user:alex": "read"})
     blank.goto(f"{office.daemon.origin}/#admin/users")

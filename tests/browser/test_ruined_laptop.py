@@ -41,7 +41,6 @@ class Household:
     def __init__(self, node, stack, quota_bytes):
         self.node, self.time, self.expected, self.statuses = node, SkippedTime(node.folder), {}, []
         self.admin = admin = stack.enter_context(Client(node.origin, node.keys["carol"]))
-        admin.set_sharing("/", "explicit")
         admin.set_policy("/", history={"overwrites": True})
         self.dana, self.erin = (
             stack.enter_context(Client(node.origin, admin.add_user(name, quota={"bytes": quota_bytes}).key))

@@ -10,7 +10,7 @@ from callfs.fs.drive_session import DriveSession
 from callfs.grants import settings_of
 from callfs.metadata.buckets.publishing import SetPublication
 from callfs.metadata.buckets.versions import SetVersioning
-from callfs.metadata.commands import AttributeChanges, SetDirectory
+from callfs.metadata.commands import AttributeChanges
 from callfs.metadata.decisions.history.unfinished import KeepUnfinished
 from callfs.metadata.decisions.namespace.grants import SHARED, SetAccess
 from callfs.metadata.decisions.namespace.retained_access import RevokeRetained, Withdraw
@@ -18,7 +18,6 @@ from callfs.metadata.history.items import is_unfinished
 from callfs.metadata.quotas import charged_user
 from callfs.model import HISTORY_ID, Level, Preconditions, Principal
 from callfs.publishing import AccessBlock
-from callfs.sharing import Sharing
 from tests.contract.history_model import check_indexes, restore, set_history
 from tests.contract.metadata_keys import filesystem_over
 from tests.contract.metadata_saves import BOB, SaveSteps
@@ -49,8 +48,6 @@ class MemberContract(SaveSteps):
         await filesystem_over(self).accounts.add("ben", partial(replace, groups=("team",)))
         for path, mode in (("/team/p", 0o700), ("/team/p/inner", 0o700), ("/team/open", 0o755)):
             await self.apply(self.make.make_directory(path, principal=ANN, mode=mode))
-        await self.refused(self.granting("/team/p", "user:ben", Level.WRITE, ANN), PermissionDenied)
-        await self.apply(SetDirectory(at=self.make.tick(), principal=ADMIN, path="/", sharing=Sharing.EXPLICIT))
         await self.refused(self.granting("/team/p/inner", "user:ben", Level.READ, ANN), PermissionDenied)
         shared = await self.apply(self.granting("/team/p", "user:ben", Level.WRITE, ANN))
         assert settings_of(shared).grants == {"user:ben": Level.WRITE}
@@ -123,7 +120,6 @@ class MemberContract(SaveSteps):
 
     async def test_a_restore_moves_no_entry_of_another_user_out_of_a_share(self):
         await self.create_team()
-        await self.apply(SetDirectory(at=self.make.tick(), principal=ADMIN, path="/", sharing=Sharing.EXPLICIT))
         await self.apply(self.make.make_directory("/team/bens", principal=BEN, mode=0o700))
         await self.apply(self.make.put("/team/f", principal=ANN))
         item = await self.trashed("/team/f")
@@ -185,7 +181,6 @@ class MemberContract(SaveSteps):
     async def test_an_owner_revokes_only_grants_up_to_write_in_the_trash(self):
         await self.create_team()
         await self.apply_all(
-            SetDirectory(at=self.make.tick(), principal=ADMIN, path="/", sharing=Sharing.EXPLICIT),
             self.make.make_directory("/team/p", principal=ANN, mode=0o700),
             self.granting("/team/p", "user:ben", Level.WRITE),
             self.granting("/team/p", "user:boss", Level.MANAGE),

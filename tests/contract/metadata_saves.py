@@ -2,14 +2,13 @@
 
 from itertools import count, product
 
-from msgspec import UNSET
 from msgspec.structs import replace
 from twisted.internet.defer import gatherResults
 
 from callfs.errors import FileAlreadyExists, PermissionDenied, PreconditionFailed
 from callfs.fs.history_items import ItemReader
 from callfs.jobs.maintenance.vacancies import delete_expired_vacancies
-from callfs.metadata.commands import AttributeChanges, SetDirectory
+from callfs.metadata.commands import AttributeChanges
 from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.metadata.history.items import Kind, retained_of
 from callfs.metadata.history.lineage import document_id
@@ -18,7 +17,7 @@ from callfs.metadata.quotas import charged_user
 from callfs.metadata.redis.store import RedisStore
 from callfs.metadata.vacancies import LIFETIME, VACANCIES
 from callfs.model import Level, Preconditions, Principal
-from callfs.sharing import Intent, Sharing, is_private
+from callfs.sharing import Intent, is_private
 from tests.contract.history_model import SECOND, check_indexes, set_history
 from tests.contract.metadata_base import StoreTests
 from tests.support.commands import ADMIN
@@ -68,12 +67,11 @@ STRANGERS = (
 class SaveSteps(StoreTests):
     _numbers = count()
 
-    async def team(self, sharing=Sharing.EXPLICIT, path="/team", keep=10**6):
+    async def team(self, path="/team", keep=10**6):
         make, grants = self.make, {"user:alice": Level.WRITE, "user:bob": Level.WRITE}
         await self.apply_all(
             make.make_directory(path, principal=ADMIN, mode=0o700),
             SetAccess(at=make.tick(), principal=ADMIN, path=path, grants=grants),
-            SetDirectory(at=make.tick(), principal=ADMIN, path=path, sharing=sharing or UNSET),
             set_history(make, path, keep=keep, overwrites=True),
         )
 
@@ -141,13 +139,6 @@ class SaveContract(SaveSteps):
             assert (saved.mode, charged_user(saved)) == (mode, saver.user), script
         await self.check_store()
 
-    async def test_without_explicit_sharing_the_saver_becomes_the_owner(self):
-        await self.team(Sharing.MODES)
-        for script in SAVES:
-            await self.document(0o644)
-            await self.play(script, BOB)
-            assert await self.inheritance() == ("bob", True, True), script
-
     async def test_a_doubtful_successor_inherits_only_privacy(self):
         await self.team()
         for script in NAMESAKES:
@@ -163,15 +154,11 @@ class SaveContract(SaveSteps):
             assert (await self.inheritance())[1:] == (False, False), script
 
     async def test_an_upload_after_a_deletion_ends_the_links(self):
-        for sharing, expected in (
-            (Sharing.MODES, ("bob", False, False)),
-            (Sharing.EXPLICIT, ("alice", False, True)),
-        ):
-            await self.team(sharing)
-            for script in ("rm doc; put doc", "rm doc; put t; mv t doc"):
-                await self.document(0o644)
-                await self.play(script, BOB)
-                assert await self.inheritance() == expected, script
+        await self.team()
+        for script in ("rm doc; put doc", "rm doc; put t; mv t doc"):
+            await self.document(0o644)
+            await self.play(script, BOB)
+            assert await self.inheritance() == ("alice", False, True), script
 
     async def test_saves_without_a_trash(self):
         await self.team(keep=0)
@@ -190,16 +177,15 @@ class SaveContract(SaveSteps):
             assert is_private((await self.existing(self.doc)).mode)
 
     async def test_an_editor_opens_its_file_once_it_is_in_place(self):
-        for sharing, owner in ((Sharing.MODES, "bob"), (Sharing.EXPLICIT, "alice")):
-            await self.team(sharing)
-            for script in (
-                "mv t doc; open doc",
-                "rm doc; mv t doc; open doc",
-                "mv doc doc~; mv t doc; open doc; rm doc~",
-            ):
-                await self.document(0o644)
-                await self.play(f"put t; put t; chmod t 600; {script}", BOB)
-                assert await self.inheritance() == (owner, True, True), script
+        await self.team()
+        for script in (
+            "mv t doc; open doc",
+            "rm doc; mv t doc; open doc",
+            "mv doc doc~; mv t doc; open doc; rm doc~",
+        ):
+            await self.document(0o644)
+            await self.play(f"put t; put t; chmod t 600; {script}", BOB)
+            assert await self.inheritance() == ("alice", True, True), script
         await self.document(0o644)
         await self.play("put t; chmod t 600; mv t doc; wait 60; open doc", BOB)
         assert await self.inheritance() == ("bob", False, False)
@@ -303,30 +289,50 @@ class SaveContract(SaveSteps):
             assert len(await VACANCIES.read_page(self.store)) == left
 
     async def test_a_plain_move_over_a_file(self):
-        for sharing, mode in product(Sharing, (None, 0o644)):
-            await self.team(sharing)
+        await self.team()
+        for mode in (None, 0o644):
             await self.document(0o600)
             await self.play("put t")
             move = replace(self.step(ALICE, "mv", "t", "doc"), save_began=None, attributes=AttributeChanges(mode))
-            moved, passes = await self.apply(move), sharing is Sharing.EXPLICIT
-            assert (moved.inode.mode, moved.links_ended) == (mode or 0o600, 0 if passes else 1)
-            assert await self.inheritance() == ("alice", passes, passes)
+            moved = await self.apply(move)
+            assert (moved.inode.mode, moved.links_ended) == (mode or 0o600, 0)
+            assert await self.inheritance() == ("alice", True, True)
 
     async def test_intents(self):
-        closing = {Sharing.MODES: {Intent.PRIVATE, Intent.LOCAL, Intent.SOURCE}, Sharing.EXPLICIT: {Intent.PRIVATE}}
-        for sharing in Sharing:
-            await self.team(sharing)
-            for intent in Intent:
-                await self.document(0o644)
-                options, closes = {"principal": ALICE, "readers": intent}, intent in closing[sharing]
-                file, directory, over = await self.apply_all(
-                    self.make.create(f"{self.doc}1", mode=0o755, **options),
-                    self.make.make_directory(f"{self.doc}2", **options),
-                    self.make.put(self.doc, **options),
-                )
-                assert file.inode.mode == directory.inode.mode == (0o700 if closes else 0o755)
-                assert over.was_closed == is_private(over.inode.mode) == (closes and intent is not Intent.LOCAL)
+        await self.team()
+        for intent in Intent:
+            await self.document(0o644)
+            options, closes = {"principal": ALICE, "readers": intent}, intent is Intent.PRIVATE
+            file, directory, over = await self.apply_all(
+                self.make.create(f"{self.doc}1", mode=0o755, **options),
+                self.make.make_directory(f"{self.doc}2", **options),
+                self.make.put(self.doc, **options),
+            )
+            assert file.inode.mode == directory.inode.mode == (0o700 if closes else 0o755)
+            assert over.was_closed == is_private(over.inode.mode) == closes
         await self.check_store()
+
+    async def test_a_closed_local_mode_counts_outside_homes_and_shares_and_in_public(self):
+        make, anyone = self.make, {"anyone": Level.READ}
+        await self.team()
+        closed = ("/own", "/home/alice", "/home/alice/closed", "/team/public/closed")
+        await self.apply_all(
+            *(make.make_directory(path, principal=ADMIN) for path in ("/open", "/home", "/team/public")),
+            SetAccess(at=make.tick(), principal=ADMIN, path="/open", grants={"user:alice": Level.WRITE}),
+            SetAccess(at=make.tick(), principal=ADMIN, path="/team/public", grants=anyone),
+            *(make.make_directory(path, principal=ALICE, mode=0o700) for path in closed),
+        )
+        counts = {"", "/open", "/own", "/team/public"}
+        for directory in {*counts, *closed, "/team"}:
+            options = {"principal": ALICE, "readers": Intent.LOCAL}
+            await self.apply(make.put(f"{directory}/old", principal=ALICE))
+            written = await self.apply_all(
+                make.put(f"{directory}/file", **options),
+                make.make_directory(f"{directory}/directory", **options),
+                make.put(f"{directory}/old", **options),
+            )
+            expected = [directory in counts, directory in counts, False]
+            assert [is_private(each.inode.mode) for each in written] == expected, directory
 
     async def test_a_refused_private_write_changes_nothing(self):
         await self.team()
@@ -341,36 +347,24 @@ class SaveContract(SaveSteps):
         def chmod(principal, mode):
             return replace(self.make.change(self.doc, principal, mode=mode), readers=Intent.LOCAL)
 
-        await self.team(Sharing.MODES)
-        await self.document(0o644)
-        await self.refused(chmod(BOB, 0o755), PermissionDenied)
-        assert (await self.apply(chmod(ALICE, 0o600))).inode.mode == 0o600
         await self.team()
+        await self.document(0o600)
         assert (await self.apply(chmod(ALICE, 0o755))).inode.mode == 0o751
         await self.document(0o644)
         assert (await self.apply(chmod(BOB, 0o700))).inode.mode == 0o704
         await self.refused(chmod(USERS["append"], 0o644), PermissionDenied)
         await self.refused(self.make.change(self.doc, BOB, mode=0o600), PermissionDenied)
 
-    async def test_only_an_administrator_sets_the_sharing_policy(self):
-        await self.apply(self.make.make_directory("/own"))
-        for sharing in (*Sharing, None):
-            command = SetDirectory(at=self.make.tick(), principal=Principal("alice"), path="/own", sharing=sharing)
-            await self.refused(command, PermissionDenied)
-
     async def test_moving_other_users_entries_out_needs_manage(self):
         make = self.make
         await self.team()
         await self.team(path="/other")
-        inside = {
-            name: f"/team/{name}" for name in ("private", "brief", "unversioned", "modes", "managed", "plain")
-        }
+        inside = {name: f"/team/{name}" for name in ("private", "brief", "unversioned", "managed", "plain")}
         await self.apply_all(*(make.make_directory(path, principal=BOB) for path in inside.values()))
         await self.apply_all(
             make.change(inside["private"], BOB, mode=0o700),
             set_history(make, inside["brief"], keep=1),
             set_history(make, inside["unversioned"], overwrites=False),
-            SetDirectory(at=make.tick(), principal=ADMIN, path=inside["modes"], sharing=Sharing.MODES),
             SetAccess(at=make.tick(), principal=ADMIN, path=inside["managed"], grants={"user:bob": Level.MANAGE}),
             make.create("/team/photos/his", principal=BOB),
         )

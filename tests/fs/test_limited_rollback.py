@@ -10,11 +10,10 @@ from callfs.fs.history.batch import Batch
 from callfs.fs.history.limited.selection import Selection
 from callfs.fs.types import MoveRequest
 from callfs.metadata.buckets.versions import SetVersioning
-from callfs.metadata.commands import AttributeChanges, Purge, PurgeReason, SetDirectory
+from callfs.metadata.commands import AttributeChanges, Purge, PurgeReason
 from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.metadata.history import authors
 from callfs.model import Level
-from callfs.sharing import Sharing
 from tests.fs.limited_rollback import LAPTOP, MEMBER, OWNER, PHONE, LimitedRollbackCase
 from tests.fs.test_history import DAY
 from tests.support.engine import ADMIN, SECOND
@@ -477,7 +476,6 @@ class TestPermissions(Case):
         assert await self.undo(to, "/o", ann) == ["keep /o/d", "problem /o/d"]
 
     async def test_moving_a_foreign_file_to_a_shorter_history_needs_manage(self):
-        await self.store.apply(SetDirectory(at=self.now(), principal=ADMIN, path="/", sharing=Sharing.EXPLICIT))
         await self.mkdir("/s/short", OWNER)
         await self.keep("/s/short", keep=DAY)
         to = await self.originals("short/a")
@@ -486,7 +484,6 @@ class TestPermissions(Case):
         assert "needs manage" in self.reasons["/s/short/a"]
 
     async def test_a_private_version_does_not_lock_the_members_out(self):
-        await self.store.apply(SetDirectory(at=self.now(), principal=ADMIN, path="/", sharing=Sharing.EXPLICIT))
         await self.test_a_private_version_needs_its_owner()
         assert "lock others out" in self.reasons["/s/a"]
 

@@ -7,11 +7,10 @@ from callfs.errors import Conflict, FileNotFound, PermissionDenied
 from callfs.fs.history import service, stranded_owners, stranded_search
 from callfs.fs.history.stranded import StrandedFile
 from callfs.metadata import user_attributes
-from callfs.metadata.commands import AttributeChanges, SetDirectory
+from callfs.metadata.commands import AttributeChanges
 from callfs.metadata.decisions.namespace import rename
 from callfs.metadata.history.items import Kind
 from callfs.model import Level, Principal
-from callfs.sharing import Sharing
 from tests.fs.test_history import CARL, DAY
 from tests.fs.test_history_identity import DORA, IdentityCase
 from tests.fs.test_list_costs import cost_of
@@ -24,7 +23,6 @@ FILES = {"/team/trip/a": b"edited by erin", "/team/trip/sub/b": b"b"}
 class TestStrandedFiles(IdentityCase):
     async def setUp(self):
         await super().setUp()
-        await self.store.apply(SetDirectory(at=self.now(), principal=ADMIN, path="/", sharing=Sharing.EXPLICIT))
         await self.share("/team", CARL, DORA, ERIN)
         await self.share("/dora", DORA, level=Level.MANAGE)
         await self.put("/team/trip/sub/secret", b"secret", CARL)

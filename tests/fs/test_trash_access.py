@@ -7,10 +7,8 @@ from callfs.fs.buckets.pages import KeyRange
 from callfs.fs.history import access_report
 from callfs.fs.links.browsing import locate
 from callfs.metadata.buckets.versioning import version_id_of
-from callfs.metadata.commands import SetDirectory
 from callfs.model import UNLIMITED_USES, Level, LinkKind, LinkTerms
 from callfs.publishing import AccessBlock, PublicPolicy
-from callfs.sharing import Sharing
 from tests.fs.test_history import CARL
 from tests.fs.test_history_identity import DORA
 from tests.fs.test_restoring import RestoringCase
@@ -81,7 +79,6 @@ class TestWithdrawing(TeamCase):
             assert (await self.history.find(BOB, path, item.version)).inode.mode == item.inode.mode
 
     async def test_a_colleague_cannot_restore_it_over_a_shared_file(self):
-        await self.store.apply(SetDirectory(at=self.now(), principal=ADMIN, path="/", sharing=Sharing.EXPLICIT))
         await self.put("/team/f")
         await self.history.purge(ALICE, "/team/f", version=(await self.remove("/team/f", ALICE)).version)
         await self.put("/team/f", b"shared")
@@ -223,9 +220,8 @@ class TestWaysIn(TeamCase):
     async def test_a_rollback_and_its_dry_run_say_whether_a_link_works(self):
         firsts, seconds = ("", "put", "replace", "word", "emacs"), ("", "remove", "tree", "move", "replace")
         wrong = []
-        cases = itertools.product(Sharing, firsts, seconds, (False, True))
-        for number, (sharing, first, second, renames) in enumerate(cases):
-            await self.store.apply(SetDirectory(at=self.now(), principal=ADMIN, path="/", sharing=sharing))
+        cases = itertools.product(firsts, seconds, (False, True))
+        for number, (first, second, renames) in enumerate(cases):
             top = f"/team/{number}"
             await self.put(path := f"{top}/d/f")
             token, before = await self.link(path), await self.moment()
@@ -236,7 +232,7 @@ class TestWaysIn(TeamCase):
             losses = [bool(page.lost) for page in pages]
             is_broken = await self.target_of(token) != path
             if not all(problems) and (any(problems) or losses != [is_broken] * 2):
-                wrong.append((sharing, first, second, renames, problems, losses, is_broken))
+                wrong.append((first, second, renames, problems, losses, is_broken))
         assert not wrong, "\n".join(map(str, wrong))
 
     async def test_a_link_that_stayed_with_a_predecessor_is_lost_only_for_earlier_versions(self):

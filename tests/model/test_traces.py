@@ -22,10 +22,10 @@ def _cases():
         yield from ((program, transport, situation) for situation in situations)
 
 
-@pytest.fixture(scope="module", params=["explicit", "modes"])
-def team(request, daemons, tmp_path_factory):
+@pytest.fixture(scope="module")
+def team(daemons, tmp_path_factory):
     folder = tmp_path_factory.mktemp("traces")
-    with closing(Office(daemons(True), request.param, Random(0), folder, True, request.param)) as office:
+    with closing(Office(daemons(True), "traces", Random(0), folder, True)) as office:
         office.open()
         yield office
 
@@ -56,7 +56,6 @@ def _create_document(office, situation):
     return path
 
 
-@pytest.mark.full_if(team="modes", situation=["shared", "colleague"])
 @pytest.mark.parametrize(("program", "transport", "situation"), list(_cases()))
 def test_a_trace(office, program, transport, situation):
     owner, other = office.users[:2]
@@ -64,11 +63,9 @@ def test_a_trace(office, program, transport, situation):
     path, effect = _create_document(office, situation), effect_of(program)
     before = office.now()
 
-    replay = Replay(office, path, user, colleague, {"old": OLD, "new": NEW}, office.sharing == "explicit")
+    replay = Replay(office, path, user, colleague, {"old": OLD, "new": NEW})
     replay.play(TRACES[program, transport][situation.startswith("private")], {})
     replay.check_result(effect)
-    if replay.is_refused:
-        return
     if effect is Effect.ROTATE:
         office.cli(user, "rollback", replay.directory, "--to", before, "--renames")
         assert office.clients[user].content(path) == replay.linked_content() == OLD
@@ -79,7 +76,6 @@ def test_a_trace(office, program, transport, situation):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("team", ["explicit"], indirect=True)
 @pytest.mark.parametrize("situation", ["private", "shared"])
 @pytest.mark.parametrize(("program", "transport"), [key for key in TRACES if effect_of(key[0]) is Effect.SAVE])
 def test_saves_in_quick_succession(office, program, transport, situation):
@@ -92,7 +88,7 @@ def test_saves_in_quick_succession(office, program, transport, situation):
         if replays and (program, transport) == ("emacs", "rclone"):
             office.dav(user, "DELETE", f"{path}~")  # rclone deletes the destination of a move first
         contents = {"old": bytes(size), "new": bytes(size + 1)}
-        replays.append(Replay(office, path, user, other if user == owner else owner, contents, is_explicit=True))
+        replays.append(Replay(office, path, user, other if user == owner else owner, contents))
         replays[-1].play(TRACES[program, transport][situation == "private"], {})
         replays[-1].check_result(Effect.SAVE)
     assert replays[0].linked_content() == contents["new"]
@@ -110,10 +106,7 @@ def _check_rollback(replay, time):
     answer = office.get(replay.user, f"/v1/files{replay.path}")
     assert answer.body == OLD, "rule 4: the rollback does not bring back the old content"
     assert office.clients[ADMIN].names(replay.directory) == [DOCUMENT], "rule 5: the rollback adds other files"
-    if office.sharing == "explicit":
-        assert is_closed(answer["x-callfs-mode"]) == replay.is_private[replay.path], (
-            "sentence 3: after the rollback"
-        )
+    assert is_closed(answer["x-callfs-mode"]) == replay.is_private[replay.path], "sentence 3: after the rollback"
     if linked is not None:
         assert replay.linked_content() == OLD, "rule 5: the rollback has ended the link"
 

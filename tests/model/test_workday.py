@@ -1,6 +1,5 @@
 """
-Seeded working days of a team. Even seeds follow today's guide, and odd seeds that of version 0.3.0. Half of each
-start with explicit sharing.
+Seeded working days of a team. Even seeds follow today's guide, and odd seeds that of version 0.3.0.
 
 ``CALLFS_MODEL_SEEDS=FIRST:COUNT`` selects other seeds. A failure prints the steps that led to it.
 """
@@ -22,8 +21,7 @@ from tests.tiers import sized, slow_after
 @pytest.mark.parametrize("seed", chosen_seeds(slow_after(4, range(sized(8, 1000)))))
 def test_a_working_day(daemons, seed, tmp_path):
     is_current = seed % 2 == 0
-    sharing = "explicit" if seed % 4 in (0, 3) else "modes"
-    office = Office(daemons(is_current), seed, Random(seed), tmp_path, is_current, sharing)
+    office = Office(daemons(is_current), seed, Random(seed), tmp_path, is_current)
     try:
         run_day(office)
     finally:
@@ -40,7 +38,7 @@ def test_a_day_with_shortages(commands_in_this_process, needs_root, seed, tmp_pa
         closing(SmallDisk(tmp_path / "disk", shortages.DISK_BYTES)) as disk,
         closing(new_daemon(tmp_path / "node", True, shortages.settings(disk), disk.wrapper)) as daemon,
     ):
-        office = Office(daemon.start(), seed, Random(seed), tmp_path, True, ("explicit", "modes")[seed % 2])
+        office = Office(daemon.start(), seed, Random(seed), tmp_path, True)
         office.disk = disk
         try:
             run_day(office, shortages.STEPS)

@@ -18,7 +18,7 @@ from urllib.parse import parse_qs, quote, unquote
 ENTRIES = {}
 """The fields of each entry by its path. The root's path is empty."""
 LOCK = threading.Lock()
-SETTINGS = {"others_may_create": {"value": True, "source": "/"}, "sharing": {"value": "modes"}}
+SETTINGS = {"others_may_create": {"value": True, "source": "/"}}
 POLICY = {
     **dict.fromkeys(("path", "storage", "warnings", "quota", "history", "history_warnings"), ""),
     "effective": {"storage": {}, "history": {}, "quotas": [], "held": None, **SETTINGS},

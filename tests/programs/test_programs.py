@@ -1,4 +1,4 @@
-"""Real programs on real mounts, under explicit sharing."""
+"""Real programs on real mounts."""
 
 from contextlib import closing
 
@@ -40,7 +40,6 @@ def daemon(tmp_path_factory):
 def admin(daemon, request):
     shown_on_failure(request, daemon)
     with Client(daemon.origin, daemon.keys["carol"]) as client:
-        client.set_sharing("/", "explicit")
         yield client
 
 

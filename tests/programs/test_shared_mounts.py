@@ -91,7 +91,6 @@ def nodes(request, tmp_path_factory):
 @pytest.fixture
 def admin(nodes):
     with Client(nodes[0].origin, nodes[0].keys["carol"]) as client:
-        client.set_sharing("/", "explicit")
         yield client
 
 
@@ -233,6 +232,18 @@ def test_a_decomposed_name_returns_as_it_was_sent(computers):
     second.mount_sshfs()
     assert (second.mount / name).read_text() == "menu"
     assert first.run("rclone", "lsf", "-R", "--files-only", f"webdav:{first.share}").stdout == f"{name}\n"
+
+
+def test_rsync_repeats_closed_modes_but_chmod_fails(computers, admin, share):
+    first, second = computers
+    admin.write(f"{share}/existing/plain", b"")
+    script = "umask 077; mkdir -p src/d; echo 1 > src/d/f; echo 2 > src/g; chmod 640 src/g; chmod 750 src/d"
+    first.run("sh", "-ec", script)
+    for each in computers:  # the second mount is a session that has written nothing
+        each.mount_sshfs()
+        each.run("rsync", "-a", f"{first.home}/src/", "mnt/existing/")
+    assert second.run("chmod", "600", "mnt/existing/plain", check=False).returncode
+    assert not any(each.is_private for each in admin.list(share, recursive=True))
 
 
 def test_the_limits_that_the_sharing_guide_states(on_sshfs, admin, share):

@@ -416,11 +416,9 @@ class Scenario:
         self.saved["keys"] |= {"zoe": key, "device": device["key"], "unconfirmed_session": session["key"]}
 
     def add_sharing(self):
-        """Add both sharing policies, a withdrawn upload, a revocation in the trash, and two directory links."""
+        """Add a withdrawn upload, a revocation in the trash, and two directory links."""
         self.admin.create_share("/explicit", {"user:zoe": "write", "user:bob": "write"})
         self.admin.mkdir("/explicit/modes")
-        self.admin.set_sharing("/explicit", "explicit")
-        self.admin.set_sharing("/explicit/modes", "modes")
         with Client(self.node.origin, self.saved["keys"]["zoe"]) as zoe:
             zoe.write("/explicit/private.txt", self.content("/explicit/private.txt"), private=True)
             zoe.write("/explicit/open.txt", self.content("/explicit/open.txt"))

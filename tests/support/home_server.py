@@ -1,7 +1,7 @@
 """
 A test machine in the state that the home guide leaves, which most other guides assume.
 
-It has HTTPS on port 443, restricted users, explicit sharing, versions and a nightly backup. The family has been
+It has HTTPS on port 443, restricted users, versions and a nightly backup. The family has been
 added, and Alice has accepted her invitation. The certificate is self-signed, and the machine's programs trust it.
 """
 

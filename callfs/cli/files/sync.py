@@ -266,7 +266,7 @@ class Synchronizer:
             if pair.target is not None and pair.target.is_directory and not isinstance(error, Skipped):
                 self._is_incomplete = True
             self._pool.report_error(self._about(pair.path, error), self._source.locate(pair.path))
-            if self._options.mirror and self._is_source_private(pair) and not isinstance(error, Skipped):
+            if self._options.mirror and self._intent(pair) == PRIVATE and not isinstance(error, Skipped):
                 self._hide(pair)
 
         def children(pair: Pair) -> Sequence[Pair]:

@@ -165,9 +165,7 @@ class BatchJob:
             self._record_merge(entry, outer)
             return _Directory(is_exposed and not outer.ignores_modes, ignores_modes=outer.ignores_modes)
         is_merged = not is_exposed and (outer.is_merged or plan.is_private(entry.mode))
-        return _Directory(
-            is_exposed, is_merged=is_merged, ignores_modes=outer.ignores_modes
-        )
+        return _Directory(is_exposed, is_merged=is_merged, ignores_modes=outer.ignores_modes)
 
     def _record_merge(self, new: SourceEntry, directory: _Directory) -> None:
         if directory.ignores_modes and (plan.is_private(new.mode) or directory.is_exposed):

@@ -25,7 +25,7 @@ from callfs.cli.importing.batch_job import BatchJob
 from callfs.cli.importing.batches import Batch, batches
 from callfs.cli.importing.directory import DirectorySource
 from callfs.cli.importing.node import Node
-from callfs.cli.importing.plan import ImportOptions, is_private
+from callfs.cli.importing.plan import ImportOptions
 from callfs.cli.importing.run import ImportRun
 from callfs.cli.importing.source import Attributes, Source, SourceEntry
 from callfs.cli.json_report import record

@@ -1,8 +1,8 @@
 """
 The rules for a session's ``chmod``, which may be deliberate or may only copy a local mode.
 
-It never changes the readers of an existing entry. Copy tools set the mode of what they have just written, and expect
-that to succeed. A closed mode for any other entry is somebody's attempt to hide it, so it fails.
+It never changes the readers of an existing entry. Copy tools set the mode of what they have just written, and
+expect that to succeed. A closed mode for any other entry is somebody's attempt to hide it, so it fails.
 """
 
 import stat

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import CancelledError
 
 from callfs import paths
-from callfs.errors import Conflict, MetadataUnavailable, PayloadTooLarge, PermissionDenied
+from callfs.errors import CallFSError, Conflict, MetadataUnavailable, PayloadTooLarge, PermissionDenied
 from callfs.fs.access import access_to
 from callfs.fs.deliveries import Step
 from callfs.fs.handles.context import Entry, SessionContext

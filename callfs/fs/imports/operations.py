@@ -6,7 +6,6 @@ from typing import Annotated
 
 import msgspec
 
-
 MAX_OPERATIONS = 4096
 """The maximum number of paths or operations in a request."""
 MAX_REQUEST_BYTES = 32 * 1024 * 1024

@@ -11,5 +11,6 @@ on that copy, and start a new log from it. The Raft core never sees an old entry
 ``files.py``      The durable steps in ``raft.data_dir``
 ``tail.py``       Application of the entries that the old state lacks
 ``commands.py``   Conversion of old log entries
+``sharing.py``    Conversion of the commands that depended on a sharing policy
 ================  ================================================================================
 """

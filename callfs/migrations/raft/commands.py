@@ -12,7 +12,15 @@ import msgspec
 
 from callfs.cluster.command_envelope import Request, encode_request
 from callfs.cluster.log.file import StoredLog
-from callfs.errors import CallFSError, Conflict, PermissionDenied, ContentMoved, FileAlreadyExists, FileNotFound, PreconditionFailed
+from callfs.errors import (
+    CallFSError,
+    Conflict,
+    ContentMoved,
+    FileAlreadyExists,
+    FileNotFound,
+    PermissionDenied,
+    PreconditionFailed,
+)
 from callfs.formats import is_current
 from callfs.metadata.commands import Command, Restore, SettleClaim
 from callfs.metadata.decisions.tree.quotas import NEEDED_ACCOUNTS

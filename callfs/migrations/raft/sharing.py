@@ -17,6 +17,7 @@ from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.metadata.decisions.namespace.members import shares_as_owner
 from callfs.metadata.decisions.namespace.rename import move
+from callfs.metadata.decisions.tree.charges import charge_mover
 from callfs.metadata.system_attributes import SHARING
 from callfs.model import Inode, Level
 from callfs.permissions import Access
@@ -79,20 +80,21 @@ class SharingPolicies:
             is_chmod = command.readers is Intent.LOCAL and not self._is_explicit(source)
             return replace(command, readers=Intent.KEEP) if is_chmod else command
         exists = destination[-1].path == command.destination
+        ancestors = destination[:-1] if exists else destination
         is_manager_needed = not self._is_explicit(source) and _lacks_only_manage(command, facts)
-        if not self._is_explicit(destination[:-1] if exists else destination):
+        if not self._is_explicit(ancestors):
             if command.readers in _CLOSED_SOURCES:
                 command = replace(command, readers=Intent.PRIVATE)
             if exists and command.readers is not None and command.save_began is None:
                 command, closes = _without_inheritance(command, source[-1], destination[-1])
                 is_manager_needed |= closes and _is_permitted(command, facts)
-        if is_manager_needed:
+        if is_manager_needed and _fits(command, source, ancestors, facts):
             return replace(command, principal=replace(command.principal, is_limited_admin=True))
         return command
 
 
 def _without_inheritance(command: Move, source: Inode, replaced: Inode) -> tuple[Move, bool]:
-    """Return a move that passes on privacy but no links, and whether it needed no permission to close its source."""
+    """Return a move that passes on privacy but no links, and whether it closes its source unasked."""
     mode = command.attributes.mode
     inherits_privacy = mode is None and is_private(replaced.mode) and not replaced.is_directory
     if (inherits_privacy or command.readers is Intent.PRIVATE) and not is_private(mode or source.mode):
@@ -108,6 +110,15 @@ def _lacks_only_manage(command: Move, facts: Facts) -> bool:
     except CallFSError as error:
         return isinstance(error, PermissionDenied) and "needs" in error.details
     return False
+
+
+def _fits(command: Move, source: Sequence[Inode], destination: Sequence[Inode], facts: Facts) -> bool:
+    """Return whether a move is within its user's quota, which an administrator's would not count against."""
+    try:
+        charge_mover(command, source[-1], source[:-1], destination, facts)
+    except CallFSError:
+        return False
+    return True
 
 
 def _is_permitted(command: Move, facts: Facts) -> bool:

@@ -14,7 +14,7 @@ from callfs.cluster.interfaces import Outcome, SnapshotMeta, StateUnusable, Step
 from callfs.errors import CallFSError, LinkNotFound
 from callfs.ids import TokenBytes, new_inode_id
 from callfs.metadata.commands import Command, CreateDirectory, CreateFile, PutFile, WriteRecords
-from callfs.metadata.raft.codec import decode_command, decode_outcome, encode_command
+from callfs.metadata.raft.codec import UnknownCommand, decode_command, decode_outcome, encode_command
 from callfs.metadata.raft.execute import METADATA, StatePart
 from callfs.metadata.raft.writer import StateWriter
 from callfs.metadata.refused_changes import REFUSED_CHANGES, RefusedChanges
@@ -96,7 +96,8 @@ def _apply(
     for each, step in zip(converted, steps, strict=True):
         if step.request is not None and (command := _command_of(step)) is not None and depends_on_policy(command):
             yield from zip(batch, writer.apply(batch) if batch else (), strict=True)
-            data = METADATA + encode_command(policies.convert(command, each.sharing, Transaction(connection)))
+            command = policies.convert(command, each.sharing, Transaction(connection).facts)
+            data = METADATA + encode_command(command)
             batch = [replace(step, request=replace(step.request, command=data))]
         else:
             batch.append(step)
@@ -107,7 +108,9 @@ def _command_of(step: Step) -> Command[Any] | None:
     request = step.request
     if request is None or not request.client or not request.command.startswith(METADATA):
         return None
-    return decode_command(request.command.removeprefix(METADATA))
+    with suppress(UnknownCommand):  # the writer reports it
+        return decode_command(request.command.removeprefix(METADATA))
+    return None
 
 
 def _result(converted: Converted, step: Step, outcome: Outcome) -> _Result:

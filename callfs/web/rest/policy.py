@@ -360,7 +360,16 @@ def _describe(
     storage, history = _Storage(**msgspec.to_builtins(view.own)), msgspec.convert(view.history.own, _History)
     quotas = Quota.of(view.quota), Quota.of(view.child_quota)
     return Policy(
-        path, storage, *quotas, history, effective, view.warnings, view.history.warnings, excess, _EXPLICIT, estimate
+        path,
+        storage,
+        *quotas,
+        history,
+        effective,
+        view.warnings,
+        view.history.warnings,
+        excess,
+        _EXPLICIT,
+        estimate,
     )
 
 

@@ -151,11 +151,10 @@ def test_a_new_private_entry_in_a_share_is_reported(node, admin, source, top, na
     assert importing(node, *arguments).stderr == "", "nothing is new"
 
 
-def test_local_modes_count_only_without_explicit_sharing(node, admin, source, top):
+def test_local_modes_count_in_a_share_only_where_anyone_can_read(node, admin, source, top):
     admin.create_share(top, {"user:bob": "write"})
     admin.mkdir(f"{top}/scripts")
-    admin.set_sharing(top, "explicit")
-    admin.set_sharing(f"{top}/scripts", "modes")
+    admin.set_grants(f"{top}/scripts", {"anyone": "read"})
     write_tree(source, {"diary/page": b"1", "key": b"2", "scripts/key": b"3"})
     for name in ("diary", "key", "scripts/key"):
         (source / name).chmod(0o700)

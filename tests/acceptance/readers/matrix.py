@@ -5,7 +5,6 @@ Generates and runs the cases. Ann and Ben are restricted users with ``write`` on
 The server comes from the directory ``SERVER_CODE``, and the clients from the ``callfs`` that Python imports.
 """
 
-import json
 from contextlib import ExitStack, closing, contextmanager
 from itertools import count, product
 from typing import NamedTuple
@@ -72,9 +71,6 @@ class Team:
         )
         self.admin.create_share("/team", {"user:ann": "write", "user:ben": "write"})
         self.create("/team/vault/", "700a")
-
-    def set_sharing(self, policy):
-        assert self.carol.request("PATCH", "/v1/policy/", json.dumps({"sharing": policy}).encode()).status == 200
 
     def create(self, path, state, content=b""):
         user = self.ann if state.endswith("a") else self.ben

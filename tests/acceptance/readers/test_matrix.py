@@ -67,16 +67,13 @@ FOR_EVERYONE = (
     entries_of_a_tree_keep_their_modes,
     fsspec_reports_private_results,
 )
-DIFFERENCES = {
-    "modes": FOR_EVERYONE,
-    "explicit": (
-        *FOR_EVERYONE,
-        local_mode_makes_nothing_private,
-        copy_out_of_a_home_gets_the_directorys_readers,
-        every_move_is_a_save,
-        replaced_file_keeps_its_owner,
-    ),
-}
+DIFFERENCES = (
+    *FOR_EVERYONE,
+    local_mode_makes_nothing_private,
+    copy_out_of_a_home_gets_the_directorys_readers,
+    every_move_is_a_save,
+    replaced_file_keeps_its_owner,
+)
 
 
 def expected(case, differences):
@@ -99,24 +96,19 @@ def team(tmp_path_factory):
         yield team
 
 
-@pytest.mark.parametrize("policy", DIFFERENCES)
 @pytest.mark.parametrize("front_end", FRONT_ENDS)
-def test_matrix(team, front_end, policy):
-    team.set_sharing(policy)
-    check(team.table(front_end), lambda case: expected(case, DIFFERENCES[policy]))
+def test_matrix(team, front_end):
+    check(team.table(front_end), lambda case: expected(case, DIFFERENCES))
 
 
-@pytest.mark.full_if(policy="modes")
-@pytest.mark.parametrize("policy", DIFFERENCES)
 @pytest.mark.parametrize(
     ("front_end", "intent"), [("rest", "source"), ("rest", "keep"), ("copies", "source"), ("webdav", "private")]
 )
-def test_an_intent_has_one_result_in_every_front_end(team, front_end, intent, policy):
+def test_an_intent_has_one_result_in_every_front_end(team, front_end, intent):
     def expect(case):
         source = {"source": case.source, "private": "private", "keep": "open"}[intent]
         if case.source == "private":
             source = "private"
-        return expected(case._replace(front_end="webdav", source=source), DIFFERENCES[policy])
+        return expected(case._replace(front_end="webdav", source=source), DIFFERENCES)
 
-    team.set_sharing(policy)
     check(team.table(front_end, ["copy"], headers={"X-CallFS-Readers": intent}), expect)

@@ -158,7 +158,6 @@ def test_a_member_creates_a_share_and_chmod_names_the_readers(run, files, home, 
     create(folder, "notes")
     run("put", "notes", f"{share}/", user="bob")
     assert "private to bob" in run("chmod", "o-r", f"{share}/notes").stderr
-    run("policy", "set", share, "--sharing", "explicit", user="carol")
     run("mkdir", f"{share}/gift", "--share-with", "alice=read", user="bob")
     assert files.access(f"{share}/gift").level == "read"
 

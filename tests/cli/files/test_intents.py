@@ -61,9 +61,7 @@ def test_a_refused_private_write_leaves_the_file_shared(team):
     assert remote_private(team.admin, team.share) == set()
 
 
-@pytest.mark.parametrize("policy", ["modes", "explicit"])
-def test_put_private(run, team, folder, policy):
-    team.admin.set_sharing(team.share, policy)
+def test_put_private(run, team, folder):
     team.ben.write(f"{team.share}/bens", b"old")
     create(folder, "file", "bens", "box/f", "docs/plan", "docs/new")
     run("put", "--private", "file", "box", "docs", team.share, user="ann")
@@ -79,52 +77,43 @@ def test_a_private_upload_is_reported_without_any_grant(run, folder, home):
     assert "is private, so other users cannot read it" in run("put", "key", home).stderr
 
 
-def test_sync_follows_the_policy_of_each_directory(run, team, files, folder, home):
-    files.mkdir(f"{home}/scripts")
-    files.write(f"{home}/same", b"same")
-    team.admin.set_sharing(home, "explicit")
-    team.admin.set_sharing(f"{home}/scripts", "modes")
-    create(folder / "t", "same", "key", "diary/page", "scripts/f")
-    for name in ("", "same", "key", "diary"):
+def test_closed_modes_hide_nothing_in_a_share_unless_anyone_can_read(run, team, folder):
+    top = f"{team.share}/docs"
+    team.ann.mkdir(f"{top}/site")
+    team.admin.set_grants(f"{top}/site", {"anyone": "read"})
+    team.ann.write(f"{top}/same", b"same")
+    create(folder / "t", "same", "key", "diary/page", "site/f")
+    for name in ("", "same", "key", "diary", "site/f"):
         (folder / "t" / name).chmod(0o700)
-    assert "chmod   same" not in run("sync", "-n", "t", f":{home}").stdout
-    first, more = (line for line in run("sync", "t", f":{home}").stderr.splitlines() if "the readers" in line)
-    assert f"'callfs chmod o-r {home}/diary' makes it private" in first
+    assert "chmod" not in run("sync", "-n", "t", f":{top}", user="ann").stdout
+    notes = run("sync", "t", f":{top}", user="ann").stderr.splitlines()
+    first, more = (line for line in notes if "the readers" in line)
+    assert f"'callfs chmod o-r {top}/diary' makes it private" in first
     assert "1 more copy" in more
-    assert remote_private(files, home) == {"scripts"}
-    assert not files.stat(home).is_private
-    assert run("sync", "t", f":{home}").stderr == ""
+    assert remote_private(team.admin, top) == {"site/f"}
+    assert run("sync", "t", f":{top}", user="ann").stderr == ""
 
 
-@pytest.mark.parametrize(
-    ("server", "private"), [("", {"own", "scripts/f"}), ("other:", {"own", "scripts/f", "f", "new"})]
-)
-def test_a_merge_out_of_a_home_follows_the_policy_of_each_directory(run, team, other_server, server, private):
-    team.ann.mkdir(f"{team.share}/docs/scripts")
-    team.admin.set_sharing(team.share, "explicit")
-    team.admin.set_sharing(f"{team.share}/docs/scripts", "modes")
-    for name in ("f", "own", "new/f", "scripts/f"):
+@pytest.mark.parametrize("command", ["put", "sync"])
+def test_elsewhere_closed_modes_hide_only_new_entries(run, files, folder, home, command):
+    for name in ("same", "changed"):
+        files.write(f"{home}/t/{name}", b"same")
+    create(folder / "t", "same", "changed", "new", "diary/page")
+    for name in ("", "same", "changed", "diary"):
+        (folder / "t" / name).chmod(0o700)
+    run(command, "t", home if command == "put" else f":{home}/t")
+    assert remote_private(files, home) == {"t/new", "t/diary"}
+
+
+@pytest.mark.parametrize(("server", "private"), [("", {"own"}), ("other:", {"own", "f", "new"})])
+def test_a_merge_out_of_a_home(run, team, other_server, server, private):
+    for name in ("f", "own", "new/f"):
         team.ann.write(f"{team.home}/docs/{name}", b"x", private=name == "own")
     run("cp", "-r", f"{team.home}/docs", server + team.share, user="ann")
     assert remote_private(team.admin, f"{team.share}/docs") == private
 
 
-def test_a_private_upload_does_not_fill_a_file_that_has_just_appeared(run, team, folder, monkeypatch):
-    create(folder, "key").joinpath("key").chmod(0o600)
-    upload = Client.upload
-
-    def create_first(*arguments, **options):
-        team.ben.write(f"{team.share}/key", b"bens")
-        return upload(*arguments, **options)
-
-    monkeypatch.setattr(Client, "upload", create_first)
-    run("put", "key", team.share, user="ann", status=4)
-    assert team.ben.read(f"{team.share}/key") == b"bens"
-
-
-@pytest.mark.parametrize(("policy", "notice"), [("modes", "has the readers"), ("explicit", "is private")])
-def test_share_with_a_private_source_over_a_shared_file(run, team, policy, notice):
-    team.admin.set_sharing(team.share, policy)
+def test_share_with_a_private_source_over_a_shared_file(run, team):
     team.ann.write(f"{team.home}/plan", b"secret", private=True)
-    assert notice in run("cp", "-f", "--share", f"{team.home}/plan", f"{team.share}/docs", user="ann").stderr
-    assert team.ann.stat(f"{team.share}/docs/plan").is_private == (policy == "explicit")
+    assert "is private" in run("cp", "-f", "--share", f"{team.home}/plan", f"{team.share}/docs", user="ann").stderr
+    assert team.ann.stat(f"{team.share}/docs/plan").is_private

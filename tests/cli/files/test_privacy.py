@@ -47,27 +47,26 @@ def test_both_directions(run: Run, files: Client, folder: Path, home: str) -> No
     assert local_private(folder / "back") == {"key", "page", "t/key", "t/diary"}
 
 
-def test_existing_copies_are_restricted(run: Run, files: Client, folder: Path, tree: Path, home: str) -> None:
-    """A public copy becomes private, whether or not its content changes, and no copy becomes public."""
+def test_existing_downloads_are_restricted(run: Run, files: Client, folder: Path, tree: Path, home: str) -> None:
+    """A local copy becomes private, whether or not its content changes, and no copy becomes public."""
     run("sync", "--default-modes", "t", f":{home}")
     run("sync", f":{home}", "back")
     assert remote_private(files, home) == local_private(folder / "back") == set()
-    (tree / "public").chmod(0o600)
-    (tree / "public").write_text("now secret")
-    assert "chmod   key" in run("sync", "--dry-run", "t", f":{home}").stdout
-    assert remote_private(files, home) == set()
+    files.write(f"{home}/public", b"now secret")
+    run("chmod", "o-r", *(f"{home}/{name}" for name in ("public", "key", "diary")))
+    assert "chmod   key" in run("sync", "--dry-run", f":{home}", "back").stdout
+    assert local_private(folder / "back") == set()
     for _ in range(2):
-        run("sync", "t", f":{home}")
         run("sync", f":{home}", "back")
-        assert remote_private(files, home) == local_private(folder / "back") == {"public", "key", "diary"}
-        (tree / "public").chmod(0o644)
-        (tree / "public").write_text("public again")
+        assert local_private(folder / "back") == {"public", "key", "diary"}
+        run("chmod", "o+r", f"{home}/public")
+        files.write(f"{home}/public", b"public again")
 
 
 def test_target_that_belongs_to_another_user(run: Run, files: Client, tree: Path, home: str) -> None:
     """If a directory cannot be made private, its entries are, and the command says so."""
     files.mkdir(f"{home}/diary")
-    assert "cannot make" in run("put", "t/diary", home, user="bob", status=4).stderr
+    assert "cannot make" in run("put", "--private", "t/diary", home, user="bob", status=4).stderr
     assert remote_private(files, home) == {"diary/page"}
 
 
@@ -124,7 +123,7 @@ def test_file_that_becomes_private_while_queued(
         json.dumps({"other": {"url": daemon.origin, "key": daemon.keys["alice"]}})
     )
     create(folder, "f", "copy")
-    run("put", "f", "copy", home)
+    run("put", "f", *["copy"] * (not command.startswith("put")), home)  # a local mode counts only for a new file
     submit = TransferPool.submit
 
     def restrict_and_submit(*arguments):
@@ -197,8 +196,8 @@ def test_whoami(run: Run, files: Client, daemon: Daemon) -> None:
 def test_private_directory_moved_during_a_transfer(run, files, folder, home, monkeypatch, command, private):
     create(folder / "t", "diary/a", "diary/b", "diary/later/c")
     (folder / "t/diary/b").chmod(0o600)
-    if private == "existing":
-        files.mkdir(f"{home}/above/t/diary")
+    if private == "existing":  # only a private source on the server closes it
+        files.mkdir(f"{home}/above/t/diary", private=command != "cp")
     if private in ("new", "existing"):  # the command makes the directory private
         (folder / "t/diary").chmod(0o700)
         private = "above/t/diary"

@@ -7,7 +7,6 @@ import stat
 import pytest
 
 from callfs.cli.two_way.server import Server
-from callfs.client.readers import EXPLICIT
 
 WITHHELD = "is not synced, because it is private in a directory that others can read"
 
@@ -128,10 +127,11 @@ def test_an_edit_of_a_file_that_becomes_private_is_uploaded_privately(team, new_
     assert (team.ann.tree(), team.ann.is_private("plan"), laptop.tree()) == ({"plan": "edited"}, True, {})
 
 
-@pytest.mark.parametrize("rule", ["modes", "explicit sharing", "--default-modes"])
+@pytest.mark.parametrize("rule", ["modes", "share", "--default-modes"])
 def test_new_entries_get_their_readers_as_with_put(admin, laptop, remote, rule):
-    if rule == "explicit sharing":
-        admin.set_sharing(remote.root, EXPLICIT)
+    if rule == "share":
+        admin.change(remote.root, mode=0o700)
+        admin.set_grants(remote.root, {"user:bob": "write"})
     laptop.create("file", "d/file")
     (laptop / "file").chmod(0o600)
     (laptop / "d").chmod(0o744)  # others can list it, but cannot open anything in it

@@ -8,7 +8,6 @@ from urllib.request import urlopen
 
 import pytest
 
-from callfs.client.readers import EXPLICIT
 from tests.cli.two_way.laptops import HISTORY, IDLE, converge, numbered
 from tests.programs.catalog import PROGRAMS
 from tests.programs.workstation import require
@@ -20,7 +19,6 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 def pair(admin, laptop, new_laptop, remote):
-    admin.set_sharing(remote.root, EXPLICIT)
     remote.client.set_policy(remote.root, history=HISTORY)
     remote.write("doc.txt", "draft\n")
     return laptop, new_laptop(remote)

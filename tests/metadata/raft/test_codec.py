@@ -22,7 +22,7 @@ from callfs.metadata.raft.codec import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "7235dffc0b9ea8a0bf43e7f81d8eb2070ab39a669be994a690ae04c1f91218a8"
+WIRE_FORMAT = "0816caa4823b59e6cfd320f744cf4eeae96fc08230690f0e781179542cca0044"
 """
 Of all kinds and their fields. A change needs a new format, and perhaps a conversion in
 ``callfs/migrations/raft/commands.py``; see "Change the format" in ``docs/extending.rst``. Then update this digest.

@@ -11,9 +11,11 @@ from callfs.cluster.applier import decode_steps
 from callfs.cluster.interfaces import StateUnusable
 from callfs.cluster.log.file import LogFile
 from callfs.encryption.keys import Keyring
+from callfs.grants import settings_of
 from callfs.locks.raft.service import LOCKS
 from callfs.locks.raft.table import LockTable
-from callfs.metadata.commands import RevokeLink
+from callfs.metadata.commands import RevokeLink, SetDirectory
+from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.metadata.raft.codec import encode_command
 from callfs.metadata.raft.execute import METADATA
 from callfs.metadata.raft.state_files import StateDirectory, current_state
@@ -23,13 +25,14 @@ from callfs.metadata.storage.stored import S3, stored_of
 from callfs.migrations.raft.commands import current_entries
 from callfs.migrations.raft.files import TakeoverFiles
 from callfs.migrations.raft.tail import apply_tail
-from callfs.model import ROOT_INODE
+from callfs.model import ROOT_INODE, Level, Principal
 from callfs.raft.messages import Entry, EntryKind
 from callfs.sharing import Intent, is_private
 from tests.migrations.raft.old_clusters import unpack_directories
 from tests.support.commands import Commands
 from tests.support.disk_calls import DiskCalls
 
+ADMIN = Principal("carol", is_admin=True)
 FORMAT_1, FORMAT_2, FORMAT_3, FORMAT_7 = 1, 5, 6, 10
 """The command versions in their logs."""
 
@@ -77,6 +80,70 @@ def test_private_uploads_stay_private(applied, make):
         for name in ("PRIVATE", "LOCAL", "mode", "shared")
     }
     assert found == {"PRIVATE": True, "LOCAL": True, "mode": True, "shared": False}
+
+
+def share(make, policy=None):
+    """Return the commands that create a share of Alice and Bob."""
+    grants = {"user:alice": Level.WRITE, "user:bob": Level.WRITE}
+    setting = SetDirectory(at=make.tick(), principal=ADMIN, path="/team")
+    return (
+        make.make_directory("/team", principal=ADMIN, mode=0o700),
+        SetAccess(at=make.tick(), principal=ADMIN, path="/team", grants=grants),
+        fields(setting, sharing=policy),
+    )
+
+
+@pytest.mark.parametrize("policy", [None, "modes", "explicit"])
+def test_each_command_gives_the_readers_of_its_sharing_policy(applied, make, policy):
+    connection = applied(
+        FORMAT_7,
+        *share(make, policy),
+        *(make.put(f"/team/{name}", "alice") for name in ("chmod", "returning", "replaced")),
+        make.put("/team/local", "alice", readers=Intent.LOCAL),
+        make.put("/team/copy", "alice", readers=Intent.SOURCE),
+        make.put("/team/replaced", "alice", readers=Intent.SOURCE),
+        make.put("/team/returning", "alice", readers=Intent.LOCAL),
+        make.make_directory("/team/directory", "alice", readers=Intent.LOCAL),
+        replace(make.change("/team/chmod", "alice", mode=0o600), readers=Intent.LOCAL),
+    )
+    names = {"chmod", "local", "copy", "replaced", "directory"}
+    private = {name for name in {*names, "returning"} if is_private(queries.get(connection, f"/team/{name}").mode)}
+    assert private == (set() if policy == "explicit" else names)
+    assert refused(connection) == []
+
+
+@pytest.mark.parametrize("policy", ["modes", "explicit"])
+def test_moves_and_grants_follow_their_sharing_policy(applied, make, policy):
+    bob = Principal("bob", is_restricted=True)
+
+    def move(source, destination, **options):
+        return replace(make.move(source, destination, "bob", **options), readers=Intent.KEEP)
+
+    connection = applied(
+        FORMAT_7,
+        *share(make, policy),
+        make.make_directory("/own", "bob", mode=0o700),
+        make.make_directory("/team/bobs", "bob", mode=0o700),
+        *(make.put(f"/team/{name}", "alice") for name in ("hers", "document", "closed")),
+        make.put("/team/new", "bob"),
+        make.put("/team/secret", "bob", mode=0o600),
+        move("/team/hers", "/own/hers"),
+        move("/team/new", "/team/document", overwrite=True),
+        move("/team/closed", "/team/secret", overwrite=True),
+        SetAccess(
+            at=make.tick(),
+            principal=Principal("bob", is_restricted=True),
+            path="/team/bobs",
+            grants={"user:alice": Level.READ},
+        ),
+    )
+    is_modes = policy == "modes"
+    assert (queries.get(connection, "/own/hers") is not None) == is_modes
+    assert queries.get(connection, "/team/document").owner == ("bob" if is_modes else "alice")
+    assert (queries.get(connection, "/team/closed") is None) == is_modes
+    assert is_private(queries.get(connection, "/team/secret").mode)
+    assert (not settings_of(queries.get(connection, "/team/bobs")).grants) == is_modes
+    assert refused(connection) == []
 
 
 def test_the_content_of_a_refused_write_is_kept_for_administrators(applied, make):

@@ -263,9 +263,6 @@ class MemoryClient:
     def history(self, absolute, recursive):
         return []
 
-    def _sharing(self, directory):
-        return None
-
     def changes(self, absolute, cursor, wait_seconds, rescan):
         self._laptop.request("")
         server, user = self._server, self._user
@@ -378,6 +375,9 @@ class MemoryClient:
         elif node.content is not None:
             fail(api.FileAlreadyExists)
         self._laptop.respond(path)
+
+    def _mkdir_from_closed(self, absolute, if_private):
+        self.mkdir(absolute, True, if_private)
 
     def _removable(self, absolute, if_match, if_readable):
         path, node = self._begin(absolute, is_write=True)

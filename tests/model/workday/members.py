@@ -1,23 +1,30 @@
 """
-The steps about the sharing policy, and about what a member may do without ``manage``.
+The steps about privacy, and about what a member may do without ``manage``.
 
 See :mod:`tests.model.workday.work` for what a step returns.
 """
 
+from contextlib import closing
+
+import pytest
+
 from tests.model.workday import checks, work
 from tests.model.workday.office import ADMIN, NotPossible
 from tests.model.workday.oracle import Entry
+from tests.support.caller import Caller
 
 
-def switch_the_policy(office):
-    """Set or unset explicit sharing. No readers change."""
-    area, explicit = office.pick(office.areas), office.oracle.explicit
-    value = "modes" if area in explicit else "explicit"
-    member = office.pick(office.oracle.writers(area))
-    answer = office.http(member, "PATCH", f"/v1/policy{area.path}", {"sharing": value}, check=False)
-    assert answer.status == 403, "rule 10: only administrators choose the sharing policy"
-    office.cli(ADMIN, "policy", "set", area.path, "--sharing", value)
-    explicit ^= {area}
+def try_to_hide_over_sftp(office):
+    """A new session cannot close an entry. It must say so, instead of seeming to succeed."""
+    oracle = office.oracle
+    entry, user = office.pick_entry(lambda entry: entry.parent is not None and not entry.is_private)
+    mode = int(office.clients[ADMIN].head(entry.path)["x-callfs-mode"], 8)
+    if mode not in (0o644, 0o755) or user not in oracle.writers(entry):
+        raise NotPossible  # it has ignored a closed mode before
+    office.events.append(f"{user}: chmod {entry.path} in a new SFTP session")
+    caller = Caller(office.daemon, user, office.clients[user].key)
+    with closing(caller), pytest.raises(PermissionError, match="callfs chmod"):
+        caller.sftp.chmod(entry.path, mode & 0o700)
     checks.check_tree(office, everywhere=True)
 
 
@@ -28,7 +35,7 @@ def upload_with_an_intent(office):
     if is_new := office.pick([True, False]):
         file = Entry(file.parent, office.new_name(".txt"), owner=user)
     intent = office.pick(["keep", "private", "local"])
-    closes = intent == "private" or (intent == "local" and is_new and file.area not in oracle.explicit)
+    closes = intent == "private"
     if closes and file.owner != user and office.manager_of(file.area) == user:
         raise NotPossible  # the manager would lose access to the file
     target, headers = office.pick(["/v1/files", "/dav"]) + file.path, {"X-CallFS-Readers": intent}
@@ -56,8 +63,7 @@ def try_to_move_a_colleagues_entry_out(office):
     entry = office.pick(
         entry
         for entry in oracle.below(office.share)[1:]
-        if office.share in oracle.explicit
-        and user in oracle.writers(entry.parent)
+        if user in oracle.writers(entry.parent)
         and any(each.owner != ADMIN and not oracle.level(each.owner, home) for each in oracle.below(entry))
     )
     is_moved = work.send_move(office, user, entry.path, f"{home.path}/{office.new_name()}", check=False)
@@ -96,7 +102,7 @@ def take_back_an_upload(office):
 
 
 def share_a_private_directory_for_a_while(office):
-    """Let the owner of a private directory grant a member access, which only explicit sharing allows."""
+    """Let the owner of a private directory grant a member access."""
     oracle = office.oracle
     user, colleague = _two_members(office)
     if user in office.unrestricted:
@@ -110,9 +116,8 @@ def share_a_private_directory_for_a_while(office):
         assert result.exit_code, f"rule 1: {user} has granted {level} to {grantee}"
     result = office.cli(user, "grant", directory.path, colleague, office.pick(["read", "write"]), check=False)
     can_read = office.get(colleague, f"/v1/files{file.path}").status == 200
-    assert (result.exit_code == 0) == can_read == (office.share in oracle.explicit), "rule 5: the grant is wrong"
-    if can_read:
-        office.cli(user, "revoke", directory.path, colleague)
+    assert (result.exit_code, can_read) == (0, True), "rule 5: the grant is wrong"
+    office.cli(user, "revoke", directory.path, colleague)
     checks.check_file(office, file, colleague)
     return dict.fromkeys((directory, file), frozenset({user}))
 
@@ -176,7 +181,7 @@ def take_a_colleagues_name(office):
 
 
 STEPS = {
-    switch_the_policy: 0.5,
+    try_to_hide_over_sftp: 0.5,
     upload_with_an_intent: 1.5,
     try_to_move_a_colleagues_entry_out: 1,
     take_back_an_upload: 0.6,

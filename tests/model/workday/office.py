@@ -26,12 +26,10 @@ class Office:
     A team of two with a share and their homes, a colleague who may join them, and a stranger.
 
     :param is_current: whether to follow today's guide. Otherwise the set-up is that of version 0.3.0.
-    :param sharing: the policy with which the share and the homes start.
     """
 
-    def __init__(self, daemon, seed, random, folder, is_current, sharing):
+    def __init__(self, daemon, seed, random, folder, is_current):
         self.daemon, self.random, self.folder, self.is_current = daemon, random, folder, is_current
-        self.sharing = sharing
         self.events = []
         self.users = [f"{name}{seed}" for name in ("ann", "ben", "cat", "eve")]
         self.group = f"team{seed}"
@@ -75,10 +73,6 @@ class Office:
         self.share = self.oracle.add_area(path, {"team": WRITE}, keeps)
         self.homes = {user: self.oracle.add_area(f"/home/{user}", {user: WRITE}, KEEP_ALL) for user in (ann, ben)}
         self.areas = [self.share, *self.homes.values()]
-        if self.sharing == "explicit":
-            for area in self.areas:
-                self.http(ADMIN, "PATCH", f"/v1/policy{area.path}", {"sharing": "explicit"})
-            self.oracle.explicit = set(self.areas)
 
     def close(self):
         if self.following is not None:

@@ -132,8 +132,6 @@ class Oracle:
         """The level of each user, or of ``team``, by area."""
         self.keeps = {}
         """What each area keeps: ``deleted``, ``overwritten``, both or neither."""
-        self.explicit = set()
-        """The areas with explicit sharing."""
         self.known_names = {user: set() for user in users}
 
     # The tree

@@ -1,10 +1,10 @@
 """The step that replays a real program. See :mod:`tests.model.workday.work` for what a step returns."""
 
 from tests.model.workday import checks, publishing, recovery
-from tests.model.workday.office import ESTABLISHED_SECONDS, NotPossible
+from tests.model.workday.office import ESTABLISHED_SECONDS
 from tests.model.workday.oracle import Content, Entry
 from tests.model.workday.player import SCRATCH
-from tests.model.workday.replay import Replay, is_closed, sets_mode
+from tests.model.workday.replay import Replay, is_closed
 from tests.programs.catalog import DOCUMENT, Effect, effect_of
 from tests.programs.trace import distinct_traces
 
@@ -60,28 +60,17 @@ def _choose_names(office, requests, effect):
     return {name: f"{office.random.getrandbits(40):x}" for name in sorted(temporary)}
 
 
-def _check_modes_are_modeled(office, file, user, requests):
-    """Skip a ``chmod`` of an area, and one with which a home's manager would hide another user's entry."""
-    changes = [request for request in requests if sets_mode(request)]
-    if file.parent is file.area and any(request.paths == (".",) for request in changes):
-        raise NotPossible
-    if changes and office.manager_of(file.area) == user and any(each.owner != user for each in file.chain[1:]):
-        raise NotPossible
-
-
 def run_a_program(office):
     oracle = office.oracle
     file, user = office.pick_file()
     program, transport = office.pick(TRACES)
     requests, effect = TRACES[program, transport][file.is_private], effect_of(program)
-    directory, is_explicit = file.parent, file.area in oracle.explicit
-    if not is_explicit:
-        _check_modes_are_modeled(office, file, user, requests)
+    directory = file.parent
     office.events.append(f"# {program} on {transport}")
     office.skip(office.pick([0, ESTABLISHED_SECONDS]))
     colleague = office.pick(oracle.writers(directory) - {user} or set(office.users) - {user})
     contents = {"old": file.content.data, "new": oracle.next_content().data}
-    replay = Replay(office, file.path, user, colleague, contents, is_explicit, oracle.keeps[file.area])
+    replay = Replay(office, file.path, user, colleague, contents, oracle.keeps[file.area])
     disturbances = _Disturbances(replay, colleague in oracle.writers(directory))
     replay.play(requests, _choose_names(office, requests, effect), disturbances)
     if disturbances.has_slept:
@@ -90,11 +79,7 @@ def run_a_program(office):
     replay.check_result(effect)
     if any(request.options.get("data") == "old" for request in requests):
         _note_deleted_copy(oracle, file, user)
-    saved = file if replay.is_refused else _note_result(office, replay, file, effect)
-    for entry in (saved, directory):
-        if entry is not file.area and entry.is_private != replay.is_private[entry.path]:
-            entry.is_private = not entry.is_private
-            oracle.note("obstacle")
+    _note_result(office, replay, file, effect)
     checks.check_tree(office)
     oracle.learn_names()
     checks.check_history(office, [user, colleague])
@@ -114,7 +99,7 @@ def _note_deleted_copy(oracle, file, user):
 
 
 def _note_result(office, replay, file, effect):
-    """Delete a backup that the program has left, and tell the oracle. Return the file at the document's name."""
+    """Delete a backup that the program has left, and tell the oracle."""
     oracle, name, saved = office.oracle, file.name, file
     has_trash = "deleted" in oracle.keeps[file.area]
     if effect is Effect.ROTATE:
@@ -136,7 +121,6 @@ def _note_result(office, replay, file, effect):
         saved = oracle.add(file.parent, name)
         saved.is_private = file.is_private
     oracle.write(saved, replay.user)
-    return saved
 
 
 STEPS = {run_a_program: 7}

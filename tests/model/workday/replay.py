@@ -6,8 +6,6 @@ Replays a program's trace on a document, and checks the sentences of the sharing
 3. Readers change only when somebody grants, revokes, links, changes privacy, or moves or copies elsewhere.
 4. Saving or uploading over a file keeps its readers, owner, links and versions.
 5. Only a manager can destroy other people's files.
-
-Under the policy ``modes``, an SFTP request that sets a mode changes privacy, and a save can change the owner.
 """
 
 from contextlib import closing
@@ -37,20 +35,17 @@ class Replay:
     :param keeps: what the history keeps, as in the oracle.
     :ivar is_private: whether the document, its directory and its siblings should be private, by path.
     :ivar entries: the directory and its entries after the last request, by path.
-    :ivar is_refused: whether the upload must fail, because it is private and the document is another user's.
     """
 
-    def __init__(self, office, path, user, colleague, contents, is_explicit, keeps=KEEP_ALL):
+    def __init__(self, office, path, user, colleague, contents, keeps=KEEP_ALL):
         self.office, self.path, self.directory = office, path, dirname(path)
         self.user, self.colleague = user, colleague
-        self._contents, self._is_explicit, self._keeps = contents, is_explicit, keeps
+        self._contents, self._keeps = contents, keeps
         self._player = Player(office, user, contents)
         self.entries = self._before = self._list() | self._look_at_directory()
         self.is_private = {path: is_closed(entry["mode"]) for path, entry in self.entries.items()}
         self._was_private = self.is_private[path]
         self._colleague_could_read = self._colleague_reads(path)
-        self._closed_by_chmod = set()
-        self.is_refused = False
         order = {"path": path, "expiry_seconds": 86_400, "max_uses": 0}
         self._token = office.http(user, "POST", "/v1/links/generate", order).json()["token"]
 
@@ -88,14 +83,7 @@ class Replay:
         answer = self._player.send(request)
         self.office.events.append(f"{self.user}: {request} -> {answer.status}")
         is_done = answer.status < 300
-        if sets_mode(request) and not self._is_explicit:
-            self._follow_chmod(request, is_done)
-        elif self.is_refused and request.verb == "close":
-            assert not is_done, "sentence 2: a private upload is stored in a shared file"
-        else:
-            assert is_done == ("result" not in request.options), f"the program gets another answer: {answer.body}"
-        if request.paths[1:] == (self.path,) and request.paths[0] in self._closed_by_chmod:
-            self.is_private[self.path] = True
+        assert is_done == ("result" not in request.options), f"the program gets another answer: {answer.body}"
         previous, self.entries = self.entries, self._list()
         if self.directory in request.paths:
             self.entries |= self._look_at_directory()
@@ -104,19 +92,6 @@ class Replay:
         self._check_privacy()
         if self.entries != previous:
             self._check_access()
-
-    def _follow_chmod(self, request, is_done):
-        path = request.paths[0] if request.paths else self._player.open_paths[request.options["handle"]]
-        closes = is_closed(request.options["mode"])
-        if not is_done:
-            assert self.entries[path]["owner"] != self.user, f"{self.user} cannot set the mode of their own {path}"
-            self.is_refused |= closes and path in self._player.open_paths.values()
-        elif path in self.is_private:
-            self.is_private[path] = closes
-        elif closes:
-            self._closed_by_chmod.add(path)
-        else:
-            self._closed_by_chmod.discard(path)
 
     def _list(self):
         return {
@@ -137,20 +112,17 @@ class Replay:
     def _check_privacy(self):
         for path, entry in self.entries.items():
             is_private = is_closed(entry["mode"])
-            if path == self.path and path in self._player.open_paths.values() and is_private == self._was_private:
-                continue  # the mode of an open file takes effect with its content
             if self.is_private.get(path):
                 assert is_private, f"sentence 2: {path} is no longer private"
             elif path in self.is_private:
                 assert not is_private, f"sentence 3: {path} has become private"
             elif self._was_private:
                 assert is_private or path not in self._holders(), f"sentence 2: {path} exposes the old content"
-            elif self._is_explicit:
+            else:
                 assert not is_private, f"sentence 1: {path} does not have the readers of its directory"
 
     def _check_access(self):
-        is_unchanged = all(self.is_private[path] == is_closed(each["mode"]) for path, each in self._before.items())
-        if self.path in self.entries and is_unchanged:
+        if self.path in self.entries:
             can_read = self._colleague_reads(self.path)
             assert can_read == self._colleague_could_read, f"sentence 3: the access of {self.colleague} has changed"
         assert self.linked_content() != SCRATCH["other"], "sentence 3: the link serves another file"
@@ -163,9 +135,6 @@ class Replay:
     def check_result(self, effect):
         """Check the content, the owner and the link. An ``effect`` of ``None`` means that only privacy passes."""
         old, new = self._contents["old"], self._contents["new"]
-        if self.is_refused:
-            assert self.linked_content() == old, "rule 5: a refused upload has changed the document"
-            return
         assert self.office.get(self.user, f"/v1/files{self.path}").body == new, "rule 5: the document is not saved"
         linked, owner = self.linked_content(), self.entries[self.path]["owner"]
         if effect is Effect.ROTATE:
@@ -174,12 +143,11 @@ class Replay:
             assert linked != new, "sentence 3: the link has passed to what may be another document"
         if "deleted" not in self._keeps:  # without a trash, a deletion is final
             return
-        is_hidden = self.is_private[self.path] and not self._was_private
-        if effect is Effect.SAVE and not is_hidden:
+        if effect is Effect.SAVE:
             assert linked == new, "sentence 4: the link does not serve the saved document"
-        if effect in (Effect.SAVE, Effect.RECREATE) and self._is_explicit:
+        if effect in (Effect.SAVE, Effect.RECREATE):
             assert owner == self._before[self.path]["owner"], f"sentence 4: {owner} has become the owner"
 
     def keeps_versions(self, effect):
         """Return whether the document's history should continue in the new file."""
-        return effect is Effect.SAVE or (effect is Effect.RECREATE and self._is_explicit)
+        return effect in (Effect.SAVE, Effect.RECREATE)

@@ -5,7 +5,7 @@ from base64 import urlsafe_b64decode
 from contextlib import closing
 from operator import methodcaller
 
-from tests.model.workday import checks, link_uploads, work
+from tests.model.workday import checks, link_uploads
 from tests.model.workday.office import ADMIN, NotPossible
 from tests.model.workday.oracle import READ, WRITE
 from tests.support.caller import Caller
@@ -14,14 +14,12 @@ from tests.support.caller import Caller
 def toggle_private(office):
     oracle = office.oracle
     entry, _ = office.pick_entry(lambda entry: entry.parent is not None and entry.owner in oracle.writers(entry))
-    if office.pick(["cli", "cli", "sftp"]) == "cli":
-        office.cli(entry.owner, "chmod", "o+r" if entry.is_private else "o-r", entry.path)
-    else:
+    if office.pick(["cli", "cli", "sftp"]) == "sftp":
         mode = 0o755 if entry.content is None else 0o644
-        office.sftp(entry.owner, "chmod", entry.path, mode if entry.is_private else mode & 0o700)
-        if entry.area in oracle.explicit:
-            checks.check_tree(office, everywhere=True)
-            return None
+        office.sftp(entry.owner, "chmod", entry.path, mode if entry.is_private else mode & 0o700, check=False)
+        checks.check_tree(office, everywhere=True)
+        return None
+    office.cli(entry.owner, "chmod", "o+r" if entry.is_private else "o-r", entry.path)
     entry.is_private = not entry.is_private
     oracle.note("obstacle")
     checks.check_private_files(office, entry.owner, entry.area)
@@ -150,24 +148,6 @@ def rename_the_share(office):
     office.share.name = path
 
 
-def take_a_colleagues_file_home(office):
-    """Move a file out of its writer's reach. It must no longer count against the writer's quota."""
-    oracle = office.oracle
-    user, home = office.pick(office.homes.items())
-    writer = office.pick(oracle.writers(office.share) - oracle.readers(home))
-    if user not in oracle.writers(office.share) or office.share in oracle.explicit:
-        raise NotPossible
-    before = office.get(writer, "/v1/me/usage").json()["bytes"]
-    file = oracle.add(office.share, office.new_name(".txt"))
-    work.upload(office, writer, file)
-    work.move(office, user, file, home, file.name)
-    file.content.payers.add(user)
-    for each in oracle.readers(office.share):
-        oracle.known_names[each].add(file.name)
-    after = office.get(writer, "/v1/me/usage").json()["bytes"]
-    assert after == before, f"rule 4: {writer} is charged for {file.path}, and cannot delete it"
-
-
 STEPS = {
     toggle_private: 4,
     grant_or_revoke: 2,
@@ -181,5 +161,4 @@ STEPS = {
     publish_for_a_while: 0.3,
     use_a_limited_key: 0.3,
     rename_the_share: 1,
-    take_a_colleagues_file_home: 0.5,
 }

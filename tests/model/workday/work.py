@@ -161,8 +161,7 @@ def copy_into_the_share(office):
     output = office.cli(user, "cp", *options, source.path, new.path).output
     checks.check_tree(office)
     assert not (options and new.is_private), "rule 10: --share was ignored"
-    if office.share in oracle.explicit:
-        assert new.is_private == bool(source.private_to), "sentences 1 and 2: the copy has the wrong readers"
+    assert new.is_private == bool(source.private_to), "sentences 1 and 2: the copy has the wrong readers"
     assert not new.is_private or "private" in output, "rule 5: nobody can read the copy, and cp does not say so"
     upload(office, user, new)
 
@@ -188,8 +187,8 @@ def move(office, user, entry, parent, name):
 
 
 def may_need_manage(office, user, entry, target):
-    """Return whether a move could take another user's entry out of their reach, under explicit sharing."""
-    if entry.area not in office.oracle.explicit or office.manager_of(entry.area) == user:
+    """Return whether a move could take another user's entry out of their reach."""
+    if office.manager_of(entry.area) == user:
         return False
     leaves = target.area is not entry.area or bool(target.private_to)
     return leaves and any(each.owner != user for each in office.oracle.below(entry))

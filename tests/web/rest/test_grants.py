@@ -10,10 +10,9 @@ from msgspec.structs import replace
 from callfs.fs.changes.feed import ChangeFeed
 from callfs.fs.feed_entries import latest_cursor
 from callfs.fs.session import Session
-from callfs.metadata.commands import SetDirectory, WriteRecords
+from callfs.metadata.commands import WriteRecords
 from callfs.metadata.decisions.namespace.grants import SHARED
 from callfs.model import Level, Principal
-from callfs.sharing import Sharing
 from tests.support.engine import ADMIN, ALICE, BOB
 from tests.support.routes import NOBODY, RouteCase
 
@@ -306,9 +305,6 @@ class TestMembers(GrantCase):
         await self.put("/team/presents/list", principal=RITA)
         await self.chmod("/team/presents", "0700", RITA)
 
-    async def set_sharing(self, sharing):
-        await self.store.apply(SetDirectory(at=self.now(), principal=ADMIN, path="/", sharing=Sharing(sharing)))
-
     async def test_a_public_share_does_not_reveal_its_members(self):
         await self.grant("/team", "anyone", "read", ADMIN)
         stranger = Principal("stranger", is_restricted=True)
@@ -317,9 +313,6 @@ class TestMembers(GrantCase):
 
     async def test_an_owner_is_offered_the_members(self):
         get = partial(self.send, "GET", principal=RITA)
-        assert "may_share" not in (await get("/v1/grants/team/presents")).json()
-        assert (await get("/v1/subjects/team/presents")).status == 403
-        await self.set_sharing("explicit")
         assert "share" in (await get("/v1/directories/team/presents?actions=true")).json()["actions"]
         offered = (await get("/v1/subjects/team/presents")).json()
         assert offered == {"users": ["alice", "mate"], "groups": []}
@@ -328,13 +321,7 @@ class TestMembers(GrantCase):
     async def test_the_private_entries_of_a_directory_link(self):
         order = {"path": "/team", "kind": "download", "expiry_seconds": 60, "max_uses": 0}
         generate = partial(self.send, "POST", "/v1/links/generate", principal=RITA)
-        for sharing, option, is_shown in (
-            ("modes", None, True),
-            ("modes", False, False),
-            ("explicit", None, False),
-            ("explicit", True, True),
-        ):
-            await self.set_sharing(sharing)
+        for option, is_shown in ((None, False), (False, False), (True, True)):
             await self.advance(60)
             url = "/download/" + (await generate(order | {"include_private": option})).json()["token"]
             assert (await self.send("GET", f"{url}/presents/list", principal=NOBODY)).status == (

@@ -7,9 +7,7 @@ from msgspec.structs import replace
 
 from callfs.fs.grants import change_grants
 from callfs.fs.types import MoveRequest
-from callfs.metadata.commands import SetDirectory
 from callfs.model import Level, Principal
-from callfs.sharing import Sharing
 from tests.support.engine import ADMIN, ALICE, BOB
 from tests.support.routes import RouteCase
 
@@ -35,9 +33,6 @@ class TestPreviews(RouteCase):
     async def directory(self, path, owner, *writers):
         await self.filesystem.session(owner).create_directory(path, mode=0o700)
         await change_grants(self.filesystem.context, ADMIN, path, dict.fromkeys(writers, Level.WRITE))
-
-    def explicit(self):
-        return self.store.apply(SetDirectory(at=self.now(), principal=ADMIN, path="/", sharing=Sharing.EXPLICIT))
 
     async def link(self, path, principal=ALICE):
         await self.advance(1)
@@ -86,11 +81,7 @@ class TestPreviews(RouteCase):
             assert subjects(preview["loses"]) == sorted(former - now), case
             assert preview["private"] == ([] if now else [source]), case
 
-    async def test_it_is_true_under_modes(self):
-        await self.check_against_the_operations()
-
-    async def test_it_is_true_under_explicit_sharing(self):
-        await self.explicit()
+    async def test_it_is_true(self):
         await self.check_against_the_operations()
 
     async def test_links(self):
@@ -110,14 +101,12 @@ class TestPreviews(RouteCase):
         left = (await self.send("GET", "/v1/grants/own/new/f")).json()["links"]
         assert [each["created_by"] for each in left] == ["alice", "alice"]
 
-    async def test_the_link_of_a_replaced_file_ends_or_passes(self):
+    async def test_the_link_of_a_replaced_file_passes(self):
         for path in ("/own/f", "/own/d/f"):
             await self.put(path)
         link = await self.link("/own/f")
         assert await self.preview("move", "/own", "/own/d/f") == NOTHING
-        assert await self.preview("move", "/own", "/own/d/f", overwrite=True) == NOTHING | {"links_ended": 1}
         assert await self.preview("copy", "/own", "/own/d/f", overwrite=True) == NOTHING | {"gains": [link]}
-        await self.explicit()
         assert await self.preview("move", "/own", "/own/d/f", overwrite=True) == NOTHING | {"gains": [link]}
 
     async def test_a_public_directory(self):
@@ -135,8 +124,6 @@ class TestPreviews(RouteCase):
         ):
             await self.put(path, principal=owner)
         sources = ("/team/mine", "/team/mixed", "/team/his")
-        assert (await self.preview("move", "/own", *sources))["needs_manage"] == []
-        await self.explicit()
         assert (await self.preview("move", "/own", *sources))["needs_manage"] == ["/team/mixed", "/team/his"]
 
     async def test_an_unreadable_entry_reveals_only_its_owner(self):

@@ -139,7 +139,9 @@ def move(command: Move, facts: Facts) -> Decision:
     return Decision(result, (*charges, *effects, *tracking, *departure, *privacy, *vacancy))
 
 
-def _set_attributes(command: Move, inode: Inode, ancestors: Sequence[Inode], facts: Facts, ignores_mode: bool) -> Decision:
+def _set_attributes(
+    command: Move, inode: Inode, ancestors: Sequence[Inode], facts: Facts, ignores_mode: bool
+) -> Decision:
     check_preconditions(inode, command.preconditions)
     _check_locks(command, (*ancestors, inode), facts, command.source, renames=False)
     changed = _updated_inode(command, inode, inode.parent_id)
