@@ -343,9 +343,8 @@ class TestHandles(HandlesCase):
         await self.table.set_attributes(handle, 0o700, None)
         assert (await self.session.stat("/file")).mode == 0o700
         await self.table.set_attributes(handle, 0o644, None)
-        assert (await self.session.stat("/file")).mode == 0o700
-        await handle.file.publish()
-        assert (await self.session.stat("/file")).mode == 0o644
+        await self.table.publish(handle.file)
+        assert (await self.session.stat("/file")).mode == 0o640
         await self.session.remove("/file")
         await self.put("/file", b"another secret", mode=0o600)
         await self.refused(PreconditionFailed, self.table.set_attributes(handle, 0o644, None))
@@ -426,13 +425,13 @@ class TestHandles(HandlesCase):
             0o644,
         ]
 
-    async def test_content_that_cannot_be_made_private_is_not_published(self):
+    async def test_a_write_excuses_a_closed_mode_only_for_a_while(self):
         await self.put("/file", b"old")
-        handle = await self.streaming("/file")
-        await self.put("/file", b"theirs")
-        await self.refused(PreconditionFailed, self.table.set_attributes(handle, 0o600, None))
-        await self.refused(PreconditionFailed, self.table.close(handle))
-        assert await self.content("/file") == b"theirs"
+        await self.table.close(await self.table.open("/file", NEW))
+        await self.table.set_attributes("/file", 0o600, None)
+        assert (await self.session.stat("/file")).mode == 0o604
+        await self.advance(600)
+        await self.refused(PermissionDenied, self.table.set_attributes("/file", 0o400, None))
 
     async def test_attributes_are_published_with_the_content(self):
         handle = await self.streaming("/file")

@@ -238,7 +238,7 @@ def test_rsync_repeats_closed_modes_but_chmod_fails(computers, admin, share):
     first, second = computers
     admin.write(f"{share}/existing/plain", b"")
     script = "umask 077; mkdir -p src/d; echo 1 > src/d/f; echo 2 > src/g; chmod 640 src/g; chmod 750 src/d"
-    first.run("sh", "-ec", script)
+    first.run("sh", "-ec", f"{script}; touch -d yesterday src")
     for each in computers:  # the second mount is a session that has written nothing
         each.mount_sshfs()
         each.run("rsync", "-a", f"{first.home}/src/", "mnt/existing/")

@@ -210,8 +210,10 @@ class BatchJob:
             return
         if existing.size == entry.size:
             entry = run.source.describe(entry)
-        wanted = replace(entry, mode=self._mode(entry, existing, directory))
+        wanted = replace(entry, mode=self._mode(entry, None, directory))
         if plan.must_copy(path, wanted, existing, origin, run.owner(entry), run.options, lambda: self._hash(entry)):
+            if plan.is_private(wanted.mode) and self._mode(entry, existing, directory) is None:
+                run.shared_entries[entry.path] = entry
             self._copy(entry, existing, directory, origin)
             return
         if not existing.is_copy_of(origin):

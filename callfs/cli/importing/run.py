@@ -35,7 +35,7 @@ class ImportRun:
     :param default_owner: the owner of entries for which neither the options nor the source name one.
     :param users: the users of the node.
     :param ignores_modes: whether the source is local, and the destination is in a home or a share.
-    :param shared_entries: the new entries whose private local mode was ignored, by path in the source.
+    :param shared_entries: the written entries whose private local mode was ignored, by path in the source.
     :param made_private: the directories that this import makes private, by path in the source.
     :param merged: the existing directories that got readable entries from a private directory.
     :param withheld: the existing directories that got private copies of readable entries, each with one of them.

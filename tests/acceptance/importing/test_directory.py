@@ -89,7 +89,7 @@ def test_the_default_owner_is_that_of_the_destination(node, admin, source, top):
     assert {entry.owner for entry in admin.list(top, recursive=True)} == {"bob"}
 
 
-def test_private_entries_stay_private(node, admin, source, top):
+def test_closed_modes_make_new_entries_private(node, admin, source, top):
     write_tree(source, {"public": b"1", "secret": b"2", "large": bytes(LARGE), "closed/f": b"3", "later/f": b"4"})
     for name in ("secret", "large", "closed"):
         (source / name).chmod(0o750)
@@ -100,11 +100,12 @@ def test_private_entries_stay_private(node, admin, source, top):
     ]
     write_tree(source, {"changed": b"old"})
     importing(node, source, top)
-    write_tree(source, {"changed": b"now secret"})
+    write_tree(source, {"changed": b"edited", "later/new": b"5"})
     for name in ("public", "later", "changed"):
         (source / name).chmod(0o700)
-    importing(node, source, top)
-    assert not any(is_readable(node, f"{top}/{name}") for name in local_files(source))
+    assert f"{top}/changed has the readers of its directory" in importing(node, source, top).stderr
+    readable = [name for name in sorted(local_files(source)) if is_readable(node, f"{top}/{name}")]
+    assert readable == ["changed", "later/f", "public"]
 
 
 def test_a_download_that_is_imported_back_keeps_its_readers(node, admin, source, top):
@@ -115,7 +116,7 @@ def test_a_download_that_is_imported_back_keeps_its_readers(node, admin, source,
     for name in ("docs", "docs/edited", "docs/same", "docs/secret"):
         (source / name).chmod(0o700)
     importing(node, "--overwrite", source / "docs", f"{top}/docs")
-    assert {each.name for each in admin.list(top, recursive=True) if each.is_private} == {"secret"}
+    assert not any(each.is_private for each in admin.list(top, recursive=True))
     assert admin.read(f"{top}/docs/edited") == b"new"
 
 
@@ -130,24 +131,20 @@ def test_existing_entries_of_any_share_keep_their_modes(node, admin, source, top
     for path in (local, local / "same", local / "docs", local / "docs/same"):
         path.chmod(0o700)
     notes = importing(node, *owner, source, top).stderr
-    assert all(is_readable(node, f"{share}/{name}") for name in ("same", "docs/same"))
-    assert is_readable(node, f"{share}/docs/added") is (not owner)
-    assert (f"user:bob can read the new entries in {share}/docs" in notes) is (not owner)
-    assert (f"{share}/docs stays readable by" in notes) is bool(owner)
-    assert (f"'callfs chmod o+r {share}/docs/added'" in notes) is bool(owner)
-    assert "user:bob" in notes
+    assert all(is_readable(node, f"{share}/{name}") for name in ("same", "docs/same", "docs/added"))
+    assert f"user:bob can read the new entries in {share}/docs" in notes
 
 
 @pytest.mark.parametrize("name", ["", "a"])
-def test_a_new_private_entry_in_a_share_is_reported(node, admin, source, top, name):
+def test_a_new_closed_entry_in_a_share_is_reported(node, admin, source, top, name):
     admin.create_share(top, {"user:bob": "write"})
     write_tree(source, {"a": b"1", "b": b"2"})
     for path in (source, source / "a"):
         path.chmod(0o700)
     arguments = ("--owner", "alice", source / name, f"{top}/new")
     assert importing(node, "--dry-run", *arguments).stderr == ""
-    (note,) = importing(node, *arguments).stderr.splitlines()
-    assert f"{top}/new is private, so user:bob cannot read it; 'callfs chmod o+r {top}/new'" in note
+    note = f"{top}/new has the readers of its directory, so user:bob can read it; 'callfs chmod o-r {top}/new'"
+    assert note in importing(node, *arguments).stderr
     assert importing(node, *arguments).stderr == "", "nothing is new"
 
 
@@ -187,8 +184,8 @@ def test_private_entries_in_another_users_directory_are_reported(node, admin, so
     assert f"'callfs chmod o+r {top}/bobs/d'" in notes
 
 
-@pytest.mark.parametrize(("owner", "note"), [("carol", "can read the new entries"), ("alice", "chmod o+r /share/")])
-def test_an_aborted_import_reports_the_readers_of_its_entries(start_daemon, source, owner, note):
+@pytest.mark.parametrize("owner", ["carol", "alice"])
+def test_an_aborted_import_reports_the_readers_of_its_entries(start_daemon, source, owner):
     write_tree(source, {"a": bytes(LARGE), "b": bytes(LARGE)})
     source.chmod(0o700)
     daemon = start_daemon(start=False)
@@ -198,7 +195,7 @@ def test_an_aborted_import_reports_the_readers_of_its_entries(start_daemon, sour
     done = importing(daemon, "--owner", owner, source, "/share", status=None)
     daemon.wait_ended()
     assert "stopped before it was complete" in done.stdout
-    assert note in done.stderr
+    assert "can read the new entries" in done.stderr
 
 
 def test_a_private_directory_merges_into_a_public_or_foreign_one(node, admin, source, top):

@@ -170,19 +170,20 @@ def test_other_local_users_cannot_read_the_state_or_the_trash(laptop):
     assert mode(laptop / ".callfs-sync") == 0o700
 
 
-def test_a_new_private_file_in_a_home_does_not_conflict_with_its_own_upload(team, new_laptop, monkeypatch):
+def test_a_new_private_file_does_not_conflict_with_its_own_upload(admin, laptop, remote, monkeypatch):
     def upload_and_edit(server, *arguments):
         monkeypatch.setattr(Server, "upload", upload)
         etag = upload(server, *arguments)
         (laptop / "file").write_text("edited")
         return etag
 
-    laptop, upload = new_laptop(team.home), Server.upload
+    admin.change(remote.root, mode=0o700)  # neither a home nor a share, and without other readers
+    upload = Server.upload
     laptop.create("file")
     (laptop / "file").chmod(0o600)
     monkeypatch.setattr(Server, "upload", upload_and_edit)
     assert laptop.agree() == {"file": "edited"}
-    assert team.home.is_private("file")
+    assert remote.is_private("file")
 
 
 def test_the_conflict_copy_of_a_private_file_is_private(team, new_laptop):

@@ -130,12 +130,7 @@ def test_moves_and_grants_follow_their_sharing_policy(applied, make, policy):
         move("/team/hers", "/own/hers"),
         move("/team/new", "/team/document", overwrite=True),
         move("/team/closed", "/team/secret", overwrite=True),
-        SetAccess(
-            at=make.tick(),
-            principal=Principal("bob", is_restricted=True),
-            path="/team/bobs",
-            grants={"user:alice": Level.READ},
-        ),
+        SetAccess(at=make.tick(), principal=bob, path="/team/bobs", grants={"user:alice": Level.READ}),
     )
     is_modes = policy == "modes"
     assert (queries.get(connection, "/own/hers") is not None) == is_modes
