@@ -12,6 +12,7 @@ A request passes from ``server/`` to a front end, and from there through Klein t
 - ``query``, ``parameters``, ``bodies``, ``schemas``: declaration and validation of query parameters and JSON bodies
 - ``write_options``: the options of a write, and how each front end treats them
 - ``responses``, ``errors``: JSON responses, and the status codes of errors
+- ``remedy``: adds the missing settings to the refusals that a minimal configuration causes
 - ``response_headers``: their headers, for the OpenAPI description
 - ``compression``: gzip for large listings
 - ``cors``: cross-origin access

@@ -29,6 +29,7 @@ from callfs.web.cors import CorsPolicy
 from callfs.web.front_end import RestFrontEnd
 from callfs.web.internal.enrollment import EnrollmentResource
 from callfs.web.login.front_end import PasswordFrontEnd
+from callfs.web.remedy import Remedy
 from callfs.web.rest.files.short_reads import FileReader
 from callfs.web.rest.files.short_token_reads import TokenReader
 from callfs.web.rest.system import (
@@ -100,7 +101,8 @@ def build_protocols(
         enrollment,
     ]
     transfers = _build_websocket_transfers(config, runtime, certificates, filesystem, lambda: site.settings)
-    new_site = partial(_build_site, config, runtime, certificates, auth)
+    remedy = Remedy(filesystem, auth.keys.signing, serves_s3=config.s3.listen_addr is not None)
+    new_site = partial(_build_site, config, runtime, certificates, auth, remedy)
     tokens, *others = _front_ends(config, auth.authenticator, transfers)
     rest = RestFrontEnd()
     short_path = _build_short_path(runtime, adapters, filesystem, auth, rest, tokens)
@@ -218,6 +220,7 @@ def _build_site(
     runtime: Runtime,
     certificates: Certificates,
     auth: Auth,
+    remedy: Remedy,
     resources: list[object],
     front_ends: list[FrontEnd],
     tls: ServerTLS | None,
@@ -236,6 +239,7 @@ def _build_site(
         tls=tls,
         memory=runtime.memory,
         short_path=short_path,
+        complete_error=remedy.complete,
     )
 
 

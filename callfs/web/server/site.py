@@ -13,7 +13,7 @@ from twisted.logger import Logger
 from twisted.python.threadpool import ThreadPool
 
 from callfs.auth.rate_limit import client_key
-from callfs.errors import UpgradeWaiting
+from callfs.errors import CallFSError, UpgradeWaiting
 from callfs.ids import TokenBytes
 from callfs.runtime.transfer_memory import TransferMemory
 from callfs.telemetry.metrics import Metrics
@@ -90,6 +90,7 @@ class CallFSSite(Factory):
     :param log: the logger for access events.
     :param tls: creates the TLS state for each connection. Without it, the site serves plain HTTP.
     :param short_path: answers the reads of small files that need no wait.
+    :param complete_error: see :class:`callfs.web.server.http.context.Context`.
     :ivar handoff: if set, passes the connections that this site accepts and counts to another process.
     :ivar connection_ended: called with each connection that closes.
     :ivar http_listeners: the ``tls`` of each listener that serves HTTP, by the listener's number.
@@ -113,6 +114,7 @@ class CallFSSite(Factory):
         tls: IOpenSSLServerConnectionCreator | None = None,
         memory: TransferMemory,
         short_path: ShortPath | None = None,
+        complete_error: Callable[[CallFSError, str], CallFSError] | None = None,
     ) -> None:
         served = FrontEnds(front_ends[:-1], front_ends[-1])
         self._context = Context(
@@ -128,6 +130,7 @@ class CallFSSite(Factory):
             log=log or Logger(namespace="callfs.access"),
             memory=memory,
             short_path=short_path,
+            complete_error=complete_error,
         )
         self._listeners = [_Listener(self._context, tls)]
         self._builders: list[BuildConnection] = [partial(_build_local_connection, self._listeners[0])]

@@ -8,7 +8,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.threadpool import ThreadPool
 
-from callfs.errors import ServiceUnavailable, UpgradeWaiting
+from callfs.errors import CallFSError, ServiceUnavailable, UpgradeWaiting
 from callfs.ids import TokenBytes
 from callfs.runtime.deferreds import Signal, with_timeout
 from callfs.runtime.transfer_memory import TransferMemory
@@ -63,6 +63,7 @@ class Context:
     :param now: returns the current wall-clock timestamp, for the ``Date`` header.
     :param memory: this process's memory for transfers.
     :param short_path: ``None`` if every read has to wait for the metadata store.
+    :param complete_error: returns the error to report to a user, given the one that was raised.
     :param ready: whether startup is complete. Until then, requests wait and receive 503 if the wait times out,
         except those that their front end exempts.
     :param upgrade_wait: set while the startup waits for the upgrade of other nodes.
@@ -84,6 +85,7 @@ class Context:
     log: Logger
     memory: TransferMemory
     short_path: ShortPath | None = None
+    complete_error: Callable[[CallFSError, str], CallFSError] | None = None
     ready: bool = False
     upgrade_wait: UpgradeWaiting | None = None
     starting: Signal = field(default_factory=Signal)

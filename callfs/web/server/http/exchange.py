@@ -286,6 +286,8 @@ class Exchange:
         return None if is_canceled else self._internal_error_response()
 
     def _error_response(self, error: CallFSError) -> Response:
+        if self.site.complete_error is not None:
+            error = self.site.complete_error(error, self.user)
         self.front_end.note_error(self, error)
         self._truncated = self._truncated or isinstance(error, ClientLeft)
         return self.front_end.error_response(error, self.head, self.request_id)
