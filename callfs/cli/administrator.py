@@ -1,8 +1,8 @@
 """Connects an administrator's command to a server from ``callfs login``, or to the daemon of a configuration."""
 
 import os
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -13,11 +13,14 @@ from callfs.cli.files.failures import UsageFailure, hint, report_failures
 from callfs.cli.light import has_server
 from callfs.cli.options import config_option, config_path, load_configuration, server_option
 from callfs.client import AuthenticationFailed, CallFSError, Client, PermissionDenied, servers
+from callfs.runtime.portable import quote
 
 if TYPE_CHECKING:
+    from callfs.config.loader import LoadedConfig
     from callfs.config.schema import Config
 
 _ADVICE = "log in with an administrator's key, or run the command on a node with -c FILE"
+_SECRET_VARIABLE = "CALLFS_AUTH__INTERNAL_PROXY_SECRET"  # noqa: S105  # nosec B105
 
 
 def server_options[F: Callable[..., Any]](function: F) -> F:
@@ -26,14 +29,79 @@ def server_options[F: Callable[..., Any]](function: F) -> F:
     return config_option(option(function))
 
 
-def uses_configuration(server: str) -> bool:
-    """Return whether a command addresses the daemon of a configuration instead of a saved server."""
+def uses_configuration(server: str, prefers_node: bool = False) -> bool:
+    """
+    Return whether a command addresses the daemon of a configuration instead of a saved server.
+
+    This is the one rule for all commands that can do both. An option decides, or else whichever of the two exists.
+    If both exist, they must lead to the same store.
+
+    :param prefers_node: whether to reach that store through the configuration, because the command may need it.
+    :raises UsageFailure: the target is ambiguous.
+    """
     if config_path() is not None:
         if server:
             raise UsageFailure("specify either --config or --server, not both")
         return True
-    has_login = server or os.environ.get("CALLFS_CLIENT_URL") or servers.load(servers.store_path(os.environ))
-    return not has_login and has_configuration()
+    if server or not has_configuration():
+        return False
+    logins = _default_logins()
+    if not logins:
+        return True
+    if (loaded := _usable_configuration(logins)) is None:
+        return False
+    from callfs.cli.same_store import is_same_store
+
+    others = {name: login for name, login in logins.items() if not is_same_store(loaded.config, login)}
+    if others:
+        raise _ambiguous(loaded.path, others)
+    return prefers_node
+
+
+def _default_logins() -> dict[str, servers.Server]:
+    """Return the logins that a command without ``--server`` could mean, by name. The environment's has none."""
+    if os.environ.get("CALLFS_CLIENT_URL"):
+        return {"": servers.find_server("", os.environ)}
+    saved = servers.load(servers.store_path(os.environ))
+    return {servers.DEFAULT_NAME: saved[servers.DEFAULT_NAME]} if servers.DEFAULT_NAME in saved else saved
+
+
+def _usable_configuration(logins: Mapping[str, servers.Server]) -> LoadedConfig | None:
+    """
+    Load the configuration that is found without ``-c``.
+
+    :return: ``None`` if this user may not read the file, or if it belongs to another program.
+    :raises UsageFailure: it is a node's, but invalid, so that its store is unknown.
+    """
+    from callfs.config.files import find_file
+    from callfs.config.loader import load
+    from callfs.config.sources import ConfigurationError
+
+    with suppress(ConfigurationError):
+        return load(None, os.environ, Path.cwd())
+    path = find_file(None, Path.cwd())
+    try:
+        is_of_node = _SECRET_VARIABLE in os.environ or (path and b"internal_proxy_secret" in path.read_bytes())
+    except OSError:
+        is_of_node = False
+    if is_of_node:
+        raise _ambiguous(path, logins)
+    click.echo(f"Target: the server from the login, because you cannot use {path}", err=True)
+    return None
+
+
+def _ambiguous(path: Path | None, logins: Mapping[str, servers.Server]) -> UsageFailure:
+    name, login = next(iter(logins.items()))
+    for_node = f"add -c {quote(str(path))}" if path else "add -c with an empty YAML file"
+    if name:
+        for_server = f"add --server {name}"
+    else:
+        for_node += ", or unset CALLFS_CLIENT_URL"
+        for_server = "save it with 'callfs login' and add --server NAME"
+    return UsageFailure(
+        f"this could mean the local node or the server {login.url}, so nothing was done. "
+        f"For the node, {for_node}. For the server, {for_server}"
+    )
 
 
 def has_configuration() -> bool:
@@ -42,7 +110,7 @@ def has_configuration() -> bool:
         return False
     from callfs.config.files import find_file
 
-    return find_file(None, Path.cwd()) is not None or "CALLFS_AUTH__INTERNAL_PROXY_SECRET" in os.environ
+    return find_file(None, Path.cwd()) is not None or _SECRET_VARIABLE in os.environ
 
 
 @contextmanager
@@ -75,16 +143,10 @@ def local_client(config: Config, timeout_seconds: float | None = None) -> Iterat
 
 @contextmanager
 def server_client(server: str, advice: str = _ADVICE) -> Iterator[Client]:
-    """
-    Provide a client for a server from ``callfs login``, or for that in the environment.
-
-    The server is named on standard error if the user may have meant the local node.
-    """
+    """Provide a client for a server from ``callfs login``, or for that in the environment."""
     if not server and not os.environ.get("CALLFS_CLIENT_URL"):
         saved = servers.load(servers.store_path(os.environ))
         if len(saved) > 1 and servers.DEFAULT_NAME not in saved:
             raise UsageFailure(f"specify a server with --server; saved servers: {', '.join(sorted(saved))}")
     with hint(PermissionDenied, advice), servers.find_server(server, os.environ).client() as client:
-        if not server and has_configuration():
-            click.echo(f"Target: the server {client.url}; use -c FILE for the local node", err=True)
         yield client

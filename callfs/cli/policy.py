@@ -53,8 +53,8 @@ def policy() -> None:
     Changing keep, overwrites or others-may-create needs the level manage. If the parent has a child quota, changing
     the quota needs manage on the parent. Only administrators can change the rest.
 
-    The commands use the same server as `callfs ls`. With -c, or if you have not logged in to a server, they use the
-    running daemon of this machine's configuration and need no API key.
+    The commands act on the server from `callfs login`, or on the node whose configuration is found, which needs no
+    API key. If both exist and are different stores, choose one with --server or -c.
     """
 
 

@@ -38,7 +38,8 @@ def status(
     Check whether the data is safe: the nodes, redundancy, RAID arrays, clocks, alarms and the last backup.
 
     The command uses the server from `callfs login`, which needs an administrator's key, or else this node's
-    configuration. With a configuration, it also checks the machine while the daemon is down.
+    configuration. If both exist and are different stores, choose one with --server or -c. With a configuration, it
+    also checks the machine while the daemon is down.
 
     A store without redundancy passes only if it has a recent backup on another disk. Another partition or volume of
     the same disk does not count, nor does tmpfs or a container's overlay. A cluster needs a cluster backup, or one

@@ -21,8 +21,8 @@ def webhook() -> None:
     """
     Manage webhooks, which post every change below a path to a URL. For administrators.
 
-    The commands use the same server as `callfs ls`. With -c, or if you have not logged in to a server, they use the
-    running daemon of this machine's configuration and need no API key.
+    The commands act on the server from `callfs login`, or on the node whose configuration is found, which needs no
+    API key. If both exist and are different stores, choose one with --server or -c.
     """
 
 

@@ -1,4 +1,4 @@
-"""Chooses what ``callfs user`` acts on: the local node if there is a configuration, and otherwise a server."""
+"""The target of ``callfs user``, whose commands also work with a node's configuration while it is stopped."""
 
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 
 import click
 
-from callfs.cli.administrator import has_configuration, local_client, server_client
-from callfs.cli.files.failures import UsageFailure, report_failures
+from callfs.cli.administrator import local_client, server_client, uses_configuration
+from callfs.cli.files.failures import report_failures
 from callfs.cli.options import config_path, load_configuration
 from callfs.cli.running_daemon import running_pid
 from callfs.client import CallFSError, Client, ConnectionFailed
@@ -31,11 +31,9 @@ class Target:
     """
 
     def __init__(self, server: str) -> None:
-        if server and config_path() is not None:
-            raise UsageFailure("specify either --config or --server, not both")
         self._server = server
         self.local: LoadedConfig | None = None
-        if not server and (config_path() is not None or has_configuration()):
+        if uses_configuration(server, prefers_node=True):
             self.local = loaded = load_configuration(config_path(), warn=False)
             click.echo(f"Target: the local node ({loaded.path or 'configured by the environment'})", err=True)
 

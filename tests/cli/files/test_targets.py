@@ -60,10 +60,10 @@ def test_an_empty_or_second_server_is_refused(run, logins):
     assert run("login").stdout == ""
 
 
-def test_the_target_is_named_if_there_are_two(run, logins, daemon, folder):
+def test_the_configuration_of_another_program_is_no_target(run, logins, folder):
     assert run("key", "list").stderr == ""
     (folder / "config.yaml").touch()
-    assert f"Target: the server {daemon.origin}" in run("key", "list").stderr
+    assert "Target: the server from the login" in run("key", "list").stderr
     assert run("key", "list", "--server", "work").stderr == ""
 
 
