@@ -124,9 +124,9 @@ addEventListener("pageshow", ({ persisted }) => persisted && !isCurrent() && res
 credential.addEventListener("refused", () => revocations > 0 || expire());
 setInterval(() => credential.value !== null && call("POST", "session").catch(() => {}), RENEWAL_MS);
 
-/** Return the folder to open first. A restricted user and a key with a path can do nothing in the root. */
-export async function firstFolder({ user, path, is_restricted }) {
-  if (path !== "/" || !is_restricted) return path;
+/** Return the folder to open first: the path of a limited key, or else the user's home, or else the root. */
+export async function firstFolder({ user, path }) {
+  if (path !== "/") return path;
   const { items } = await get("shared");
   return items.find((each) => each.path === `/home/${user}`)?.path ?? "/";
 }

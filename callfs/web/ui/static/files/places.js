@@ -22,6 +22,9 @@ export function usePlaces(me, home) {
     const isOwn = ({ path }) => path === home || (home !== "/" && isWithin(path, home));
     const items = (await get("shared", signal)).items.filter((each) => !isOwn(each));
     const labelOf = ({ path }) => (path === `/home/${me.user}` ? "Home" : nameOf(path) || "All files");
+    // No grant leads to the root, but a user who starts in their home may be allowed to open it.
+    const opensRoot = home !== "/" && me.path === "/" && !me.is_restricted && !items.some(({ path }) => path === "/");
+    if (opensRoot) items.push({ path: "/", owner: "root", level: me.is_admin ? "manage" : "append" });
     return items.map((each) => ({ ...each, label: labelOf(each) })).sort((a, b) => byName.compare(a.label, b.label));
   }, [home]);
   const { reload } = result;
