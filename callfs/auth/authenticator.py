@@ -208,7 +208,7 @@ class Authenticator:
             return self._users.cached_principal(principal.user) if is_open else None
         key_id = key_id_of(key)
         credential = None if key_id is None else self._users.cached_credential(key_id)
-        if credential is None or not _is_secret_of(key, credential):
+        if credential is None or not _is_secret_of(key, credential, self._now):
             return None
         self.note_use(credential.principal)
         return credential.principal
@@ -310,7 +310,7 @@ class Authenticator:
         return None if cookie is None else self._session_owner(cookie, self._users.cached_credential(cookie.key_id))
 
     def _session_owner(self, cookie: StoredKeyCookie, credential: Credential | None) -> Principal | None:
-        if credential is None or not self._keys.sessions.is_signed(cookie, credential.key.digests):
+        if credential is None or not self._keys.sessions.is_signed(cookie, credential.key.valid_digests(self._now)):
             return None
         self.note_use(credential.principal)
         return credential.principal
@@ -414,12 +414,14 @@ class Authenticator:
         credential = self._users.cached_credential(key_id) or await self._lookups.find(
             key_id, client_key(client_address)
         )
-        return credential.principal if credential is not None and _is_secret_of(token, credential) else None
+        return (
+            credential.principal if credential is not None and _is_secret_of(token, credential, self._now) else None
+        )
 
 
-def _is_secret_of(key: str, credential: Credential) -> bool:
+def _is_secret_of(key: str, credential: Credential, now: Callable[[], int]) -> bool:
     digest = digest_of(key)
-    for stored in credential.key.digests:  # noqa: SIM110 (a generator is slower)
+    for stored in credential.key.valid_digests(now):  # noqa: SIM110 (a generator is slower)
         if hmac.compare_digest(digest, stored):
             return True
     return False

@@ -87,6 +87,7 @@ class Key:
     :ivar signing: whether the key can sign tokens.
     :ivar last_used_at: when the key was last used, or ``None`` if no use is recorded. It can be an hour behind.
     :ivar never_used: whether the key is known to be unused.
+    :ivar previous_expires_at: the end of the secret from before the last rotation, or ``None`` if there is none.
     """
 
     id: str
@@ -102,6 +103,7 @@ class Key:
     signing: bool = False
     last_used_at: datetime | None = None
     never_used: bool = False
+    previous_expires_at: datetime | None = None
 
 
 class AccountMethods(BaseClient):
@@ -144,6 +146,7 @@ class AccountMethods(BaseClient):
         restricted: bool | None = None,
         quota: Mapping[str, int | None] | None = None,
         display_name: str | None = None,
+        reuse_name: bool = False,
     ) -> NewUser:
         """
         Add a user with an API key and a home directory.
@@ -152,9 +155,13 @@ class AccountMethods(BaseClient):
             administrator.
         :param quota: the limits, such as ``{"bytes": 2**30, "files": 1000}``.
         :param display_name: the name that the web UI shows, such as ``Zoë``.
+        :param reuse_name: whether the user may take over the home, files and grants of a name that was used before.
+        :raises Conflict: the user exists, or the name was used before.
         """
-        role = {"is_admin": admin} | ({} if restricted is None else {"is_restricted": restricted})
-        request = _send("POST", "/v1/users", user=name, quota=dict(quota or {}), display_name=display_name, **role)
+        flags = {"is_admin": admin, "is_restricted": restricted, "reuse_name": reuse_name or None}
+        request = _send(
+            "POST", "/v1/users", False, user=name, quota=dict(quota or {}), display_name=display_name, **flags
+        )
         return _parse(NewUser, self._json(request))
 
     def set_user(
@@ -181,7 +188,7 @@ class AccountMethods(BaseClient):
 
     def rotate_user(self, name: str, *, now: bool = False) -> Key:
         """
-        Give a user's first key a new secret.
+        Give a user's first key a new secret. The previous one works until :attr:`Key.previous_expires_at`.
 
         :param now: whether to revoke the previous secrets, remove the user's password and end their sessions.
         """
@@ -191,7 +198,7 @@ class AccountMethods(BaseClient):
         """
         Remove a user with their keys, memberships, links, locks and uploads. Their files and grants stay.
 
-        :return: a warning that names what a new user of that name would inherit, if anything.
+        :return: a warning that names what stays with the name, if anything.
         """
         return self._execute_for_warning(Request(method="DELETE", target=_target("users", name)))
 
@@ -199,16 +206,23 @@ class AccountMethods(BaseClient):
         """Return the members of every group."""
         return {item["group"]: item["members"] for item in self._json(_get("/v1/groups"))["groups"]}
 
-    def add_to_group(self, name: str, members: Iterable[str] = ()) -> str | None:
-        """Create a group if it does not exist, and add members to it. Return a warning if it inherits grants."""
-        return self._execute_for_warning(_send("POST", "/v1/groups", True, group=name, members=_names(members)))
+    def add_to_group(self, name: str, members: Iterable[str] = (), *, reuse_name: bool = False) -> str | None:
+        """
+        Create a group if it does not exist, and add members to it.
+
+        :param reuse_name: whether a new group may take over the grants of a removed one.
+        :return: a warning that names those grants.
+        :raises Conflict: a removed group of this name has grants.
+        """
+        order = {"group": name, "members": _names(members), "reuse_name": reuse_name or None}
+        return self._execute_for_warning(_send("POST", "/v1/groups", True, **order))
 
     def remove_from_group(self, name: str, members: Iterable[str]) -> None:
         """Remove members from a group."""
         self._execute(_send("POST", _target("groups", name) + "/remove-members", True, members=_names(members)))
 
     def remove_group(self, name: str) -> str | None:
-        """Remove a group. Return a warning if it has grants, which stay and apply again if the name is reused."""
+        """Remove a group. Return a warning if it has grants, which stay with its name."""
         return self._execute_for_warning(Request(method="DELETE", target=_target("groups", name)))
 
     def _execute_for_warning(self, request: Request) -> str | None:

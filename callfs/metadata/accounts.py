@@ -2,6 +2,7 @@
 
 import hashlib
 import re
+from collections.abc import Callable
 from typing import Literal
 
 import msgspec
@@ -162,6 +163,7 @@ class Key(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     :param is_signing: whether the key also signs tokens; see :mod:`callfs.fs.accounts.signing_keys`.
     :param last_used_at: the time of a use, less than an hour before the latest one. Sessions have none.
     :param is_unused: whether the key is known never to have been used.
+    :param previous_expires_at: when the key from before the last rotation stops working.
     """
 
     user: str
@@ -182,10 +184,17 @@ class Key(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_signing: bool = False
     last_used_at: int | None = None
     is_unused: bool = False
+    previous_expires_at: int | None = None
 
     def is_expired(self, now: int) -> bool:
         """Return whether the key has expired."""
         return self.expires_at is not None and self.expires_at <= now
+
+    def valid_digests(self, now: Callable[[], int]) -> tuple[bytes, ...]:
+        """Return the digests of the secrets that work. Only a key that was rotated needs to read the clock."""
+        if self.previous_expires_at is not None and now() < self.previous_expires_at:
+            return self.digests
+        return self.digests[:1]
 
 
 class FormerKey(msgspec.Struct, frozen=True):

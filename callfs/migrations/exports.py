@@ -11,10 +11,12 @@ from typing import Annotated
 
 import msgspec
 
+from callfs.metadata.accounts import KEYS
 from callfs.metadata.commands import MarkDamaged, UpdateGoal
 from callfs.metadata.export_format import InodeRecord, Record, TableRecord
 from callfs.migrations.stores.data_steps import Conversion
 from callfs.migrations.stores.replication_queue import ReplicationTask, commands_for
+from callfs.migrations.stores.superseded_keys import convert_key, end_of_grace
 from callfs.model import ROOT_INODE_ID
 
 
@@ -45,6 +47,7 @@ class OldExport:
         self.added: list[Record] = []
         self.commands: list[UpdateGoal | MarkDamaged] = []
         self._conversion: Conversion | None = None
+        self._end_of_grace = end_of_grace()
 
     def convert(self, record: Record) -> Record:
         """
@@ -52,6 +55,8 @@ class OldExport:
 
         :raises msgspec.DecodeError: a value that needs conversion is damaged.
         """
+        if isinstance(record, TableRecord) and record.key.startswith(KEYS.prefix):
+            return msgspec.structs.replace(record, value=convert_key(record.value, self._end_of_grace))
         if not isinstance(record, InodeRecord):
             return record
         if record.inode.id == ROOT_INODE_ID:

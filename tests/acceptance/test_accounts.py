@@ -8,6 +8,7 @@ import sys
 from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, chdir, closing
+from datetime import UTC, datetime, timedelta
 from operator import methodcaller
 
 import pytest
@@ -32,7 +33,7 @@ KEY_LINE = r"cfs_[0-9a-f]{16}_[0-9a-f]{40}\n"
 
 @pytest.fixture(scope="module")
 def account_share(tmp_path_factory):
-    settings = {"auth": {"stored_users": True}, **sftp_settings()}
+    settings = sftp_settings()
     with closing(DaemonShare(lambda: tmp_path_factory.mktemp("accounts"), settings, workers=2)) as share:
         yield share
 
@@ -157,35 +158,63 @@ def test_the_server_refuses_bad_ssh_keys(node, admin):
     assert secret.splitlines()[2] not in node.log_text()
 
 
-def test_new_users_are_restricted_by_the_setting(start_daemon):
+def test_new_users_are_stored_and_restricted(start_daemon):
     node = start_daemon()
-    admin = node.client("carol")
+    admin, configuration = node.client("carol"), node.config_path.read_text()
+    admin.stored("/docs/tax.pdf", b"secret")
 
-    def is_restricted(name, **fields):
-        body = json.dumps({"user": name, **fields}).encode()
-        return admin.request("POST", "/v1/users", body).json()["is_restricted"]
+    def by_request(name, **fields):
+        return admin.request("POST", "/v1/users", json.dumps({"user": name, **fields}).encode()).json()["key"]
 
-    def local(line, status=0):
-        return run(line, status=status, folder=node.folder)
+    def by_command(line, **options):
+        return run(f"user add {line}", **options or {"folder": node.folder}).stdout.strip()
 
-    assert not is_restricted("before")
-    node.write_config({"auth": {"restrict_new_users": True}})
-    configuration = node.config_path.read_text()
-    local("user add unreloaded")
-    node.signal(signal.SIGHUP)
-    eventually(lambda: admin.request("GET", "/v1/accounts").json()["restrict_new_users"])
-    assert is_restricted("api")
-    assert not is_restricted("open", is_restricted=False)
-    assert not is_restricted("boss", is_admin=True)
-    local("user add cli-open --unrestricted")
-    local("user add cli-boss --admin")
-    run("user add remote", environment={"CALLFS_CLIENT_URL": node.origin, "CALLFS_CLIENT_KEY": node.keys["carol"]})
-    accounts = admin.request("GET", "/v1/accounts").json()["accounts"]
-    assert {each["user"] for each in accounts if each["is_restricted"]} == {"unreloaded", "api", "remote"}
+    def reads(key):
+        with closing(http.Client(node.address, key)) as client:
+            assert client.put(f"/home/{client.request('GET', '/v1/me').json()['user']}/f").status == 201
+            return client.get("/docs/tax.pdf").status == 200
+
+    login = {"CALLFS_CLIENT_URL": node.origin, "CALLFS_CLIENT_KEY": node.keys["carol"]}
+    closed = [by_request("a"), by_command("b"), by_command("c --restricted"), by_command("d", environment=login)]
+    assert not any(map(reads, closed))
+    by_requests = [by_request("e", is_restricted=False), by_request("f", is_admin=True)]
+    assert all(map(reads, [*by_requests, by_command("g --unrestricted"), by_command("h --admin")]))
     node.terminate()
     for options in ("", "--unrestricted", "--admin"):
-        assert "start it first" in local(f"user add erin {options}", status=6).stderr
+        assert "start it first" in run(f"user add erin {options}", status=6, folder=node.folder).stderr
     assert node.config_path.read_text() == configuration
+
+
+def test_a_removed_name_returns_only_on_request(node, admin):
+    def local(line, status=0):
+        return run(f"{line} -c {node.config_path}", status=status)
+
+    with Client(node.origin, admin.add_user("alex").key) as alex:
+        alex.write("/home/alex/diary", b"private")
+    admin.add_to_group("board", ["alex"])
+    admin.mkdir("/minutes")
+    admin.set_grants("/minutes", {"group:board": "read"})
+    assert "keeps the home /home/alex" in local("user remove alex").stderr
+    assert "keeps the grants on /minutes" in local("group remove board").stderr
+    for line, holdings in (("user add alex", "the home /home/alex"), ("group add board", "the grants on /minutes")):
+        message = local(line, status=5).stderr
+        assert (holdings in message, "--reuse-name" in message) == (True, True)
+    for refused in (lambda: admin.add_user("alex"), lambda: admin.add_to_group("board", ["bob"])):
+        with pytest.raises(Conflict, match="was used before"):
+            refused()
+    with Client(node.origin, local("user add alex --reuse-name").stdout.strip()) as alex:
+        assert alex.read("/home/alex/diary") == b"private"
+        local("group add board alex --reuse-name")
+        assert list(alex.list("/minutes")) == []
+
+
+def test_a_rotation_says_when_the_previous_key_ends(node, admin):
+    admin.add_user("rhea")
+    assert "The previous key works until 20" in run(f"user rotate rhea -c {node.config_path}").stderr
+    assert "works until 20" in run(f"key list --user rhea -c {node.config_path}").stderr
+    left = admin.rotate_user("rhea").previous_expires_at - datetime.now(UTC)
+    assert timedelta(hours=23) < left <= timedelta(hours=24)
+    assert admin.rotate_user("rhea", now=True).previous_expires_at is None
 
 
 def test_add_several_users(node, tmp_path):
@@ -248,41 +277,26 @@ def test_a_signal_does_not_lose_the_keys_of_added_users(node, tmp_path, number):
         assert client.me().user == name
 
 
-def test_add_several_users_to_the_configuration(start_daemon):
-    node = start_daemon({})
-    node.terminate()
-    added = run("user add ann alice ben", status=1, folder=node.folder)
-    assert [line.split()[0] for line in added.stdout.splitlines()] == ["ann", "ben"]
-    assert "alice already exists" in added.stderr
-    assert all(key in node.config_path.read_text() for key in added.stdout.split())
-    assert "start it first" in run("user add cleo --group family", status=6, folder=node.folder).stderr
-
-
 def test_commands_on_the_node(start_daemon, using):
-    node = start_daemon({"auth": {"stored_users": True}})
+    node = start_daemon()
     before = node.config_path.read_text()
-    elsewhere = {"CALLFS_CLIENT_URL": "unused", "CALLFS_CLIENT_KEY": "unused"}
 
     def local(line, status=0):
-        return run(line, status=status, folder=node.folder, environment=elsewhere)
+        return run(line, status=status, folder=node.folder)
 
     added = local("user add dora")
     assert added.stderr == f"Target: the local node ({node.config_path})\n"
     assert using(node, added.stdout.strip()).put("/home/dora/f").status == 201
     assert re.fullmatch(KEY_LINE, local("user rotate dora").stdout)
-    assert re.search(r"^carol +1 +yes\ndora +1$", local("user list").stdout, re.MULTILINE)
-    assert "no user nobody" in local("user remove nobody", status=1).stderr
-    assert node.config_path.read_text() == before
-    node.write_config({"auth": {"stored_users": False}})
-    assert "already exists" in local("user add dora", status=1).stderr
-    node.write_config({"auth": {"stored_users": True}})
+    assert re.search(r"^carol +1 +yes\ndora +1 +restricted$", local("user list").stdout, re.MULTILINE)
+    assert "no user nobody" in local("user remove nobody", status=3).stderr
+    assert "already exists" in local("user add alice", status=5).stderr
     local("user remove dora")
     assert using(node, added.stdout.strip()).get("/").status == 401
+    assert node.config_path.read_text() == before
     node.terminate()
-    assert "because no daemon is running" in local("user add erin").stderr
-    assert "sessions of erin remain valid" in local("user rotate --now erin").stderr
-    assert "before you add the name erin again" in local("user remove erin").stderr
-    assert "start it first" in local("user add fred --restricted", status=6).stderr
+    assert "sessions of bob remain valid" in local("user rotate --now bob").stderr
+    assert "start it first" in local("user remove fred", status=6).stderr
 
 
 def test_every_front_end_applies_the_limits_of_a_key(node, admin, using):
@@ -349,7 +363,7 @@ def begin(client, method, target, body, headers=None):
 
 
 def test_a_secret_is_checked_again_after_a_collected_body(node, admin, using):
-    client = using(node, admin.add_user("stalling").key)
+    client = using(node, admin.add_user("stalling", restricted=False).key)
     with client.connect() as wire, closing(http.Client((node.host, node.metrics_port), None)) as metrics:
         wire.send_request("PUT", "/v1/files/stalling", {**client.authorization(), "Content-Length": "100000"})
         wire.send(bytes(99_999))

@@ -14,7 +14,7 @@ import sqlite3
 import threading
 from contextlib import closing
 from dataclasses import replace
-from datetime import datetime
+from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import msgspec
@@ -187,6 +187,11 @@ class Preserved:
         for name in ("revoked", "disabled", "removed"):
             with pytest.raises(AuthenticationFailed):
                 old.client(name).me()
+
+    def test_a_superseded_key_ends_a_week_after_the_upgrade(self, old):
+        stored_keys = old.client("rotated").keys()
+        (first,) = (each for each in stored_keys if each.previous_expires_at is not None)
+        assert timedelta(days=6) < first.previous_expires_at - datetime.now(UTC) <= timedelta(days=7)
 
     def test_limited_key(self, old):
         limited = old.client("read")

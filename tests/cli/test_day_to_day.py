@@ -44,68 +44,67 @@ def accepts(daemon: Daemon, key: str) -> bool:
         client.close()
 
 
-def test_users(daemon: Daemon) -> None:
-    """A new key works at once; after a rotation the last one, too; after the next, or a removal, no more."""
+def test_configured_users(daemon: Daemon) -> None:
+    """After a rotation, the last key works until it leaves the named line; after --now or a removal, no more."""
     daemon.config_path.chmod(0o640)
-    first = command(daemon, "user", "add", "dora").stdout.strip()
-    eventually(lambda: accepts(daemon, first), what="the new user")
-    second = command(daemon, "user", "rotate", "dora").stdout.strip()
+    first, rotated = daemon.keys["bob"], command(daemon, "user", "rotate", "bob")
+    second = rotated.stdout.strip()
     eventually(lambda: accepts(daemon, second), what="the new key")
     assert accepts(daemon, first)
-    third = command(daemon, "user", "rotate", "--now", "dora").stdout.strip()
+    (number,) = re.findall(rf"second key of bob in {daemon.config_path}, line (\d+)", rotated.stderr)
+    assert daemon.config_path.read_text().splitlines()[int(number) - 1].endswith(f'"{second}", "{first}"]')
+    third = command(daemon, "user", "rotate", "--now", "bob").stdout.strip()
     eventually(lambda: not accepts(daemon, second), what="the end of the old keys")
     assert accepts(daemon, third)
     listed = command(daemon, "user", "list").stdout
-    assert re.search(r"^dora +1$", listed, re.MULTILINE)
+    assert re.search(r"^bob +1$", listed, re.MULTILINE)
     assert third not in listed
-    command(daemon, "user", "remove", "dora")
+    command(daemon, "user", "remove", "bob")
     eventually(lambda: not accepts(daemon, third), what="the end of the user")
     assert accepts(daemon, daemon.keys["alice"])
     assert daemon.config_path.stat().st_mode & 0o777 == 0o640
 
 
-@pytest.mark.parametrize(
-    ("arguments", "reason"),
-    [
-        (("add", "alice"), "already"),
-        (("remove", "nobody"), "no user"),
-        (("add", "root"), "nothing was changed"),
-        (
-            ("add", "Jörg"),
-            "allowed: 1 to 64 of A-Z a-z 0-9 . _ @ -; run: callfs user add NAME --display-name 'Jörg'\n",
-        ),
-    ],
-)
-def test_refused_users(tmp_path: Path, arguments: tuple[str, ...], reason: str) -> None:
-    """What can't be is refused, and the file stays as it is."""
-    daemon = Daemon(tmp_path)
+def test_refused_users(daemon: Daemon) -> None:
+    """A name that cannot be added is refused with the reason."""
+    assert "already" in command(daemon, "user", "add", "alice", status=5).stderr
+    assert "reserved" in command(daemon, "user", "add", "root", status=1).stderr
+    malformed = command(daemon, "user", "add", "Jörg", status=1).stderr
+    assert malformed.endswith("; run: callfs user add NAME --display-name 'Jörg'\n")
+
+
+def test_an_unnamed_key_is_left_to_its_owner(tmp_path: Path) -> None:
+    """The commands name the line of auth.api_keys, and leave the file as it is."""
+    daemon = Daemon(tmp_path, {"auth": {"api_keys": ["a-key-that-is-long-enough"]}})
     before = daemon.config_path.read_bytes()
-    assert reason in command(daemon, "user", *arguments, status=1).stderr
+    for verb in ("rotate", "remove"):
+        message = command(daemon, "user", verb, "api-user-0", status=1).stderr
+        assert re.search(r"auth\.api_keys \(.*config\.yaml, line \d+\)", message)
     assert daemon.config_path.read_bytes() == before
-    assert {path.name for path in tmp_path.iterdir()} == {daemon.config_path.name}
 
 
 def test_users_at_once(tmp_path: Path) -> None:
     """Of several changes at the same time none undoes another."""
-    daemon, names = Daemon(tmp_path), [f"user-{number}" for number in range(6)]
-    with ThreadPoolExecutor(len(names)) as threads:
-        list(threads.map(lambda name: command(daemon, "user", "add", name), names))
-    listed = command(daemon, "user", "list").stdout
-    assert [name for name in names if name not in listed] == []
+    users = {f"user-{number}": f"the-key-of-the-user-{number}" for number in range(6)}
+    daemon = Daemon(tmp_path, {"auth": {"api_key_users": users}})
+    with ThreadPoolExecutor(len(users)) as threads:
+        keys = list(threads.map(lambda name: command(daemon, "user", "rotate", name).stdout.strip(), users))
+    assert [key for key in keys if key not in daemon.config_path.read_text()] == []
 
 
 def test_users_elsewhere(tmp_path: Path) -> None:
     """Users whom the environment or a file of their own has can't be changed here, and that is said."""
     path = tmp_path / "config.yaml"
     assert callfs("config", "init", "-c", str(path)).returncode == 0
-    settings = {"CALLFS_AUTH__API_KEY_USERS": '{"admin": "a-key-that-is-long-enough"}'}
-    in_environment = callfs("user", "add", "bob", "-c", str(path), environment=settings)
-    assert (in_environment.returncode, in_environment.stdout) == (1, "")
-    assert "environment CALLFS_AUTH__API_KEY_USERS" in in_environment.stderr
-    (tmp_path / "users.json").write_text('{"admin": "a-key-that-is-long-enough"}')
+    users = '{"admin": "a-key-that-is-long-enough", "bob": "another-key-that-is-long-enough"}'
+    for name in ("admin", "bob"):
+        refused = callfs("user", "rotate", name, "-c", str(path), environment={"CALLFS_AUTH__API_KEY_USERS": users})
+        assert (refused.returncode, refused.stdout) == (1, "")
+        assert "environment CALLFS_AUTH__API_KEY_USERS" in refused.stderr
+    (tmp_path / "users.json").write_text(users)
     text = re.sub(r"api_key_users:\n.*\n", "api_key_users: {file: users.json}\n", path.read_text())
     path.write_text(text)
-    in_file = callfs("user", "add", "bob", "-c", str(path))
+    in_file = callfs("user", "rotate", "bob", "-c", str(path))
     assert (in_file.returncode, in_file.stdout) == (1, "")
     assert "is stored in the file users.json" in in_file.stderr
     assert path.read_text() == text
@@ -116,7 +115,7 @@ def test_notes_beside_administrators(tmp_path: Path) -> None:
     config = tmp_path / "config.yaml"
     assert callfs("config", "init", "-c", str(config)).returncode == 0
     config.write_text(config.read_text().replace("admins: [admin]", "admins: [admin]  # the boss"))
-    assert callfs("user", "add", "dora", "-c", str(config)).returncode == 0
+    assert callfs("user", "rotate", "admin", "-c", str(config)).returncode == 0
     assert "admins: [admin]  # the boss\n" in config.read_text()
 
 

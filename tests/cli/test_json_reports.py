@@ -52,9 +52,10 @@ def test_reports_of_a_running_and_a_stopped_node(daemon):
     assert len(report(daemon, "rebalance --dry-run")["nodes"]) == 1
     assert [each["error"] for each in report(daemon, "redundancy scrub")["requests"]] == [None]
     assert report(daemon, "node safe-to-stop --release")["released"] is False
-    added = report(daemon, "user add ann alice", 1)
+    added = report(daemon, "user add ann alice", 5)
     assert ([each["user"] for each in added["users"]], added["errors"][0]["item"]) == (["ann"], "alice")
-    assert report(daemon, "user rotate ann")["key"] in daemon.config_path.read_text()
+    assert report(daemon, "user rotate ann")["previous_expires_at"].endswith("Z")
+    assert report(daemon, "user rotate bob")["key"] in daemon.config_path.read_text()
     assert report(daemon, "user set alice --quota 1k")["quota"] == {"bytes": 1024}
     daemon.terminate()
     assert "cannot reach" in report(daemon, "healthcheck", 1)["errors"][0]["message"]

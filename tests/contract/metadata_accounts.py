@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred, gatherResults, succeed
 from callfs.fs.accounts import writer
 from callfs.fs.accounts.registry import Accounts
 from callfs.fs.users import Users
-from callfs.metadata.accounts import USERS
+from callfs.metadata.accounts import REMOVED_USERS, USERS
 from callfs.metadata.export_format import TableRecord
 from callfs.model import Principal
 from callfs.storage.settings import EngineSettings
@@ -58,6 +58,19 @@ class AccountContract(StoreTests):
         await gatherResults([Deferred.fromCoroutine(each) for each in work], consumeErrors=True)
         assert len(await accounts.keys.of_user("alice")) == 4
         assert await accounts.groups.members() == {"a": ["alice"], "b": ["alice"]}
+
+    async def test_a_change_conflicts_with_a_later_revision(self):
+        accounts, plans = self.accounts(), []
+        context = accounts.groups._context
+
+        async def plan():
+            plans.append(await writer.read_revision(context))
+            if len(plans) == 1:
+                await accounts.groups.add("team", ["alice"])
+            return writer.Change(None, (REMOVED_USERS.create("gone", 0),), invalidates=False, revision=plans[-1])
+
+        await writer.commit(context, plan)
+        assert len(plans) == 2
 
     async def test_a_display_name_is_kept_and_exported(self):
         accounts, exported = self.accounts(), []

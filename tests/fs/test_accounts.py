@@ -4,7 +4,7 @@ from unittest import mock
 
 import pytest
 from msgspec.structs import replace
-from twisted.internet.defer import fail
+from twisted.internet.defer import Deferred, fail
 
 from callfs.auth.authenticator import ApiKeys
 from callfs.auth.browser_session import LIFETIME_SECONDS
@@ -21,7 +21,7 @@ from callfs.errors import (
     RateLimited,
 )
 from callfs.fs import users
-from callfs.fs.accounts import groups, keys
+from callfs.fs.accounts import groups, keys, registry
 from callfs.fs.accounts.lookups import MAX_WAITING, MISS_SECONDS, SUSPECT_SECONDS, KeyLookups
 from callfs.fs.accounts.s3_keys import access_key_id
 from callfs.fs.uploads.plan import UploadPlan
@@ -128,6 +128,19 @@ class TestRevocation(AccountCase):
         assert [await self.is_accepted(each) for each in tokens] == [False, True, True]
         tokens.append((await self.done(self.accounts.keys.rotate("dora", True))).token)
         assert [await self.is_accepted(each) for each in (*tokens[1:], limited)] == [False, False, True, True]
+
+    async def test_the_previous_key_and_its_cookie_end_after_a_day(self):
+        old = (await self.accounts.add("dora")).token
+        new = await self.done(self.accounts.keys.rotate("dora", False))
+        await self.advance(24 * 3600 - 60)
+        cookie = self.keys.sessions.cookie(await self.sign_in(old), old, self.now())
+        header = {"cookie": f"{cookie_name('x', True)}={cookie}"}
+        assert (await self.sign_in(None, header=header)).user == "dora"
+        await self.advance(60)
+        assert await self.is_accepted(new.token)
+        assert not await self.is_accepted(old)
+        assert self.authenticator.cached_owner(old, "192.0.2.1") is None
+        await self.refused(AuthenticationFailed, self.sign_in(None, header=header))
 
     async def test_rotation_leaves_created_keys_alone(self):
         await self.accounts.add("dora", with_key=False)
@@ -453,7 +466,7 @@ class TestNames(AccountCase):
         await self.filesystem.session(ADMIN).remove("/home/removed")
         await self.done(self.accounts.remove("removed"))
         await elsewhere.accounts.forget_configured(["dropped"])
-        await self.filesystem.session(ADMIN).create_directory("/home/home")
+        await self.filesystem.session(Principal("home", is_admin=True)).create_directory("/home/home")
         await self.put("/f", principal=Principal("file"))
         await self.filesystem.session(ADMIN).create_directory("/d")
         await elsewhere.grants.change(ADMIN, "/d", {"user:grant": Level.READ})
@@ -461,6 +474,59 @@ class TestNames(AccountCase):
         for name in names:
             await self.refused(Conflict, self.done(self.accounts.add(name, may_reuse=False)))
         await self.done(self.accounts.add("unused", may_reuse=False))
+
+    async def test_single_sign_on_takes_no_name_whose_home_is_occupied(self):
+        await self.filesystem.session(ADMIN).create_directory("/home/dora")
+        identity = Identity("issuer", "1")
+        await self.refused(Conflict, self.accounts.add("dora", lambda user: replace(user, identity=identity)))
+
+    async def test_a_group_name_is_refused_while_it_has_grants(self):
+        await self.filesystem.session(ADMIN).create_directory("/d")
+        await self.refused(BadRequest, self.filesystem.grants.change(ADMIN, "/d", {"group:team": Level.READ}))
+        assert await self.done(self.accounts.groups.add("team", ["alice"])) is None
+        await self.filesystem.grants.change(ADMIN, "/d", {"group:team": Level.READ})
+        await self.done(self.accounts.groups.add("team", ["carol"]))
+        await self.done(self.accounts.groups.remove("team"))
+        await self.refused(Conflict, self.accounts.groups.add("team", ["bob"]))
+        assert await self.accounts.groups.members() == {}
+        assert "/d" in await self.done(self.accounts.groups.add("team", ["bob"], may_reuse=True))
+        await self.done(self.accounts.groups.remove("team"))
+        await self.filesystem.grants.change(ADMIN, "/d", {"group:team": Level.NONE})
+        assert await self.done(self.accounts.groups.add("team", ["bob"])) is None
+
+    async def after_the_check(self, module, change, meanwhile):
+        """Return the outcome of a change whose first check of the name is followed by other work."""
+        check, is_checked, resumed = module.check_unused, Deferred(), Deferred()
+
+        async def slow_check(*arguments):
+            await check(*arguments)
+            if not is_checked.called:
+                is_checked.callback(None)
+                await resumed
+
+        self.patch(module, "check_unused", slow_check)
+        result = started(outcome(change))
+        await is_checked
+        await meanwhile()
+        resumed.callback(None)
+        return await self.done(result)
+
+    async def test_a_user_who_comes_and_goes_after_the_check_is_noticed(self):
+        async def come_and_go():
+            await self.other.accounts.add("dora")
+            await self.done(self.other.accounts.remove("dora"))
+
+        await self.refused(Conflict, self.after_the_check(registry, self.accounts.add("dora"), come_and_go))
+
+    async def test_a_group_that_comes_and_goes_after_the_check_is_noticed(self):
+        async def come_and_go():
+            await self.other.accounts.groups.add("team", [])
+            await self.other.session(ADMIN).create_directory("/d")
+            await self.other.grants.change(ADMIN, "/d", {"group:team": Level.READ})
+            await self.done(self.other.accounts.groups.remove("team"))
+
+        for_bob = self.accounts.groups.add("team", ["bob"])
+        await self.refused(Conflict, self.after_the_check(groups, for_bob, come_and_go))
 
     async def test_keys_end_with_a_configured_user(self):
         alices, bobs = [(await self.accounts.keys.create(name)).token for name in ("alice", "bob")]
@@ -501,7 +567,7 @@ class TestHomes(AccountCase):
 
     async def test_no_home_that_belongs_to_someone_else(self):
         await self.filesystem.session(ADMIN).create_directory("/home/dora")
-        new = await self.accounts.add("dora", may_reuse=True)
+        new = await self.accounts.add("dora")
         assert "/home/dora belongs to root" in new.warning
         await self.refused(PermissionDenied, self.put("/home/dora/f", principal=await self.sign_in(new.token)))
 

@@ -16,19 +16,20 @@ def group() -> None:
     """
     Manage groups, to which `callfs grant` can give access. For administrators.
 
-    The commands use the same server as `callfs ls`. With -c, or if you have not logged in to a server, they use the
-    running daemon of this machine's configuration and need no API key.
+    The commands act on the server from `callfs login`, or on the node whose configuration is found, which needs no
+    API key. If both exist and are different stores, choose one with --server or -c.
     """
 
 
 @group.command(epilog=STATUS_HELP)
 @click.argument("name")
 @click.argument("users", nargs=-1, metavar="[USER]...")
+@click.option("--reuse-name", is_flag=True, help="Let a removed group return, with the grants that it had.")
 @server_options
-def add(name: str, users: tuple[str, ...], server: str) -> None:
+def add(name: str, users: tuple[str, ...], reuse_name: bool, server: str) -> None:
     """Create the group NAME if it does not exist, and add each USER to it. Groups cannot be nested."""
     with connected("group add", server) as client:
-        print_warning(client.add_to_group(name, users))
+        print_warning(client.add_to_group(name, users, reuse_name=reuse_name))
 
 
 @group.command(epilog=STATUS_HELP)
@@ -39,7 +40,7 @@ def remove(name: str, users: tuple[str, ...], server: str) -> None:
     """
     Remove each USER from the group NAME. Without a USER, remove the group itself.
 
-    The grants of a removed group stay, and apply again if you reuse its name.
+    The grants of a removed group stay. While it has any, only `callfs group add --reuse-name` takes its name.
     """
     with connected("group remove", server) as client:
         if users:

@@ -30,8 +30,8 @@ def key() -> None:
     """
     Manage your API keys. This requires a key with the level manage and no path, such as your first one.
 
-    The commands use the same server as `callfs ls`. With -c, or if you have not logged in to a server, they use the
-    running daemon of this machine's configuration and need --user instead of an API key.
+    The commands act on the server from `callfs login`, or on the node whose configuration is found, which needs
+    --user instead of an API key. If both exist and are different stores, choose one with --server or -c.
     """
 
 
@@ -52,6 +52,8 @@ def _print(found: Key) -> None:
     fields = asdict(found) | {"created_at": utc_time(found.created_at), "expires_at": expires_at}
     if found.last_used_at is not None:
         fields["last_used_at"] = utc_time(found.last_used_at)
+    if found.previous_expires_at is not None:
+        fields["previous_expires_at"] = utc_time(found.previous_expires_at)
     if found.key is None:
         del fields["key"]
     print_json(**fields)
@@ -189,6 +191,9 @@ def list_command(is_long: bool, user: str | None, server: str, as_json: bool) ->
             headers.append("LAST USED")
             rows = [[*row, _last_use(each)] for row, each in zip(rows, keys, strict=True)]
         click.echo("\n".join(table(headers, rows)))
+        for each in keys:
+            if (end := each.previous_expires_at) is not None and end > datetime.now(UTC):
+                click.echo(f"The previous secret of {each.id} works until {local_time(end)}.", err=True)
 
 
 @key.command(epilog=STATUS_HELP)

@@ -9,9 +9,9 @@ import click
 
 from callfs.account_rules import MAX_PASSWORD_LENGTH, MIN_PASSWORD_LENGTH, check_name_form, is_name
 from callfs.cli.accounts.sign_in import display_name_option, invite, second_factor, sessions
-from callfs.cli.accounts.target import Target, connected
+from callfs.cli.accounts.target import Target, UserChangeError, connected
 from callfs.cli.administrator import server_options
-from callfs.cli.files.common import json_option, print_json, print_warning, printable
+from callfs.cli.files.common import json_option, local_time, print_json, print_warning, printable, utc_time
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure, format_error, hint, report_failures
 from callfs.cli.files.prompts import read_secret
 from callfs.cli.files.quotas import parse_quota, quota_options, quota_text
@@ -80,11 +80,10 @@ def user() -> None:
     """
     Manage users. For administrators.
 
-    If -c is given or a configuration is found, the commands act on the local node and need no API key. Otherwise,
-    or with --server, they act on the same server as `callfs ls`.
+    The commands act on the server from `callfs login`, or on the node whose configuration is found, which needs no
+    API key. If both exist and are different stores, choose one with --server or -c.
 
-    A stored user exists on all nodes. For a user in the configuration file, repeat the change on each node or copy
-    the file.
+    `rotate` and `remove` change the configuration file if it defines the user. Repeat that on each node.
     """
 
 
@@ -109,6 +108,9 @@ def user() -> None:
     is_flag=True,
     help="Prompt for each user's web UI password, or read one line for each from standard input.",
 )
+@click.option(
+    "--reuse-name", is_flag=True, help="Let a person return to the home, files and grants that their name has."
+)
 @display_name_option
 @quota_options
 @server_options
@@ -119,6 +121,7 @@ def add(
     restricted: bool | None,
     groups: tuple[str, ...],
     password: bool,
+    reuse_name: bool,
     display_name: str | None,
     quota: int | str | None,
     quota_files: str | None,
@@ -151,7 +154,12 @@ def add(
                 with failures.continuing(label(each)):
                     with _naming_advice(each):
                         new = client.add_user(
-                            each, admin=admin, restricted=restricted, quota=limits, display_name=display_name
+                            each,
+                            admin=admin,
+                            restricted=restricted,
+                            quota=limits,
+                            display_name=display_name,
+                            reuse_name=reuse_name,
                         )
                     report(new)
                     for group in groups:
@@ -194,7 +202,16 @@ def _holdings(name: str) -> str:
 
 def _file_of(target: Target, name: str) -> UserFile | None:
     """Return the local configuration file if it defines the user."""
-    if target.local is None or name not in target.local.config.auth.keys_by_user():
+    if target.local is None:
+        return None
+    auth = target.local.config.auth
+    if auth.api_keys and name.startswith("api-user-"):
+        source = target.local.sources["auth.api_keys"]
+        raise UserChangeError(
+            f"nothing was changed: the key of {name} is in auth.api_keys ({source}). "
+            "Replace or remove it there, and reload the service"
+        )
+    if name not in auth.named_keys():
         return None
     from callfs.cli.accounts.user_file import UserFile  # it needs the server's libraries
 
@@ -210,17 +227,27 @@ def rotate(name: str, now: bool, server: str) -> None:
     """
     Generate and print a new API key for the user NAME.
 
-    The previous key remains valid until the next rotation, so that clients have time to switch. Keys from `callfs
-    key create` are not affected.
+    The previous key works for 24 hours, so that clients have time to switch. That of a user in the configuration
+    works until you remove it from the file. Keys from `callfs key create` are not affected.
     """
     with report_failures("user rotate"):
         target = Target(server)
         if (file := _file_of(target, name)) is not None:
             _print_key(name, file.rotate(name, now))
+            if not now:
+                click.echo(
+                    f"The previous key works until you remove it. It is the second key of {name} in "
+                    f"{file.location_of(name)}. Then reload the service.",
+                    err=True,
+                )
             is_signed_out = now and _remove_password(target, name)
         else:
             with target.client() as client:
-                _print_key(name, client.rotate_user(name, now=now).key)
+                rotated = client.rotate_user(name, now=now)
+            _print_key(name, rotated.key)
+            if (end := rotated.previous_expires_at) is not None:
+                record(previous_expires_at=utc_time(end))
+                click.echo(f"The previous key works until {local_time(end)}.", err=True)
             is_signed_out = now
         if is_signed_out:
             click.echo(f"Ended the sessions of {name}, and removed their password if they had one.", err=True)
@@ -254,7 +281,7 @@ def _remove_password(target: Target, name: str) -> bool:
 @click.argument("name")
 @server_options
 def remove(name: str, server: str) -> None:
-    """Remove the user NAME. The user's files and grants stay, and a new user of that name inherits them."""
+    """Remove the user NAME. Their files and grants stay, and `callfs user add --reuse-name` lets them return."""
     with report_failures("user remove"):
         target = Target(server)
         if (file := _file_of(target, name)) is not None:

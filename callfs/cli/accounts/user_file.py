@@ -35,20 +35,15 @@ class UserFile:
             raise UserChangeError("the configuration comes only from environment variables; change the users there")
         self._loaded = loaded
         self._path = loaded.path.resolve()
-        # Without the lock, one of two concurrent changes would undo the other.
+        # Without the lock, one of two concurrent changes would undo the other. It lasts until the process exits.
         self._lock = _lock_file(self._path)
         auth = read_file(self._path).tree.get("auth") or {}
         for name in ("api_key_users", "admins"):
             if is_file_reference(reference := auth.get(name)):
-                self.close()
                 raise UserChangeError(f"auth.{name} is stored in the file {reference['file']}; change it there")
         self.keys: dict[str, Any] = dict(auth.get("api_key_users") or {})
         self.admins: list[str] = [str(name) for name in auth.get("admins") or []]
         self._admins_before = tuple(self.admins)
-
-    def close(self) -> None:
-        """Unlock the file, which otherwise stays locked until the process exits."""
-        os.close(self._lock)
 
     def rotate(self, name: str, now: bool) -> str:
         """Give a user a new key, and return it. Unless ``now`` is true, the previous key remains valid."""
@@ -61,6 +56,11 @@ class UserFile:
         self._write(name, key)
         return key
 
+    def location_of(self, name: str) -> str:
+        """Return the file and the line that have a user's keys now."""
+        line = read_file(self._path).lines.get(("auth", "api_key_users", name))
+        return f"{self._path}, line {line}" if line else f"{self._path}, under auth.api_key_users"
+
     def remove(self, name: str) -> None:
         """Remove a user."""
         del self.keys[self._require_user(name)]
@@ -69,13 +69,14 @@ class UserFile:
 
     def _require_user(self, name: str) -> str:
         """
-        Return the name of an existing user.
+        Return the name of a user in the file.
 
-        :raises UserChangeError: the user does not exist.
+        :raises UserChangeError: the user is defined elsewhere.
         """
         self._refuse_root_user(name)
         if name not in self.keys:
-            raise UserChangeError(f"there is no user {name} in {self._path}; 'callfs user list' shows all users")
+            source = self._loaded.sources["auth.api_key_users"]
+            raise UserChangeError(f"nothing was changed: {name} is defined in the {source}. Make the change there")
         return name
 
     def _refuse_root_user(self, name: str) -> None:

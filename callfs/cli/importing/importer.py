@@ -100,7 +100,10 @@ def import_tree(
             "although they differ from the source; use --overwrite to replace them"
         )
     for owners, text in (
-        (run.owners - users, "some owners are not users of this node; add them with `callfs user add`"),
+        (
+            run.owners - users,
+            "some owners are not users here; add them with `callfs user add --reuse-name`",
+        ),
         (
             run.replaced_owners,
             f"some owners have invalid or reserved names, so new copies belong to {default_owner}",

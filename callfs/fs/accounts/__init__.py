@@ -8,7 +8,7 @@ Users, groups and keys in the metadata store.
 - ``writer``: commits changes so that an acknowledged revocation holds everywhere
 - ``display_names``: validates and sets display names
 - ``homes``: creates home directories
-- ``namesakes``: warns about what stays with a name
+- ``namesakes``: refuses a name that was used before, and says what stays with it
 - ``last_use``: records when each key was last used
 - ``lookups``: limits the load from unknown keys
 - ``s3_keys``: derives S3 credentials

@@ -5,8 +5,8 @@ from collections.abc import Iterable, Sequence
 from msgspec.structs import replace
 
 from callfs.errors import BadRequest, Conflict, NotFound
-from callfs.fs.accounts.namesakes import inheritance_warning, removal_warning
-from callfs.fs.accounts.writer import Change, Write, commit, read_account
+from callfs.fs.accounts.namesakes import check_unused, inheritance_warning, removal_warning
+from callfs.fs.accounts.writer import Change, Write, commit, read_account, read_revision
 from callfs.fs.context import FileContext
 from callfs.grants import GROUP
 from callfs.metadata.accounts import GROUPS, MAX_GROUPS, USERS, Group, User, check_name, is_name, is_oidc_group
@@ -43,19 +43,24 @@ class Groups:
                     groups.setdefault(group, []).append(stored.name)
         return dict(sorted(groups.items()))
 
-    async def add(self, name: str, users: Sequence[str]) -> str | None:
+    async def add(self, name: str, users: Sequence[str], may_reuse: bool = False) -> str | None:
         """
         Add users to a group, creating it if needed. If one of them is unknown, nothing changes.
 
-        :return: a warning if a new group inherits grants.
+        :param may_reuse: whether a new group may inherit the grants of a removed one.
+        :return: a warning if it does.
         :raises NotFound: a user does not exist.
+        :raises Conflict: it would, but may not.
         """
         context = self._context
         _check_change(name, users)
         check_name("group", name)
 
         async def plan() -> Change[str | None]:
+            revision = await read_revision(context)
             stored = await GROUPS.read(context.metadata, name)
+            if stored is None and not may_reuse:
+                await check_unused(context, GROUP + name)
             warning = await inheritance_warning(context, GROUP + name) if stored is None else None
             writes: list[Write] = [
                 GROUPS.create(name, Group(context.now()))
@@ -65,7 +70,7 @@ class Groups:
             for user in dict.fromkeys(users):
                 account = await read_account(context, user)
                 writes += account.replace(with_groups(user, account.user, (*account.user.groups, name)))
-            return Change(warning, writes, invalidates=bool(users))
+            return Change(warning, writes, invalidates=bool(users), revision=revision if stored is None else None)
 
         return await commit(context, plan)
 

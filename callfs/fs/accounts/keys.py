@@ -34,6 +34,8 @@ from callfs.storage.context import MICROSECONDS
 
 SESSION_SECONDS = 12 * 3600
 LONG_SESSION_SECONDS = 30 * 86_400
+ROTATION_SECONDS = 24 * 3600
+"""How long the previous secret works after a rotation, so that its clients can switch."""
 MAX_KEY_SECONDS = 100 * 365 * 86_400
 MAX_LABEL_LENGTH = 100
 
@@ -185,7 +187,8 @@ class Keys:
         Give a user's first key a new secret, or create such a key if there is none.
 
         :param now: whether to replace the key's ID too, revoke its old secrets, remove the password and end all
-            sessions, which a leaked key could have created. Otherwise the previous secret remains valid.
+            sessions, which a leaked key could have created. Otherwise the previous secret works for
+            :data:`ROTATION_SECONDS`.
         :raises Conflict: the user's keys are in the configuration.
         """
         context = self._context
@@ -197,7 +200,11 @@ class Keys:
             old = next((each for each in await self._read(account.user) if each.value.is_first), None)
             if old is not None and not now:
                 token = _new_token(context, old.name)
-                key = replace(old.value, digests=(digest_of(token), old.value.digests[0]))
+                key = replace(
+                    old.value,
+                    digests=(digest_of(token), old.value.digests[0]),
+                    previous_expires_at=context.credential_time() + ROTATION_SECONDS * MICROSECONDS,
+                )
                 return Change(NewKey(old.name, key, token), (old.replace(key),))
             new = first_key(context, name, account.user)
             others = (await self._with_room(account)).keys if old is None else account.user.keys

@@ -1,12 +1,15 @@
-"""Warns about the files and grants that stay with a name, and that a later user or group of that name inherits."""
+"""Keeps a new user or group from inheriting by accident the files and grants that stay with a name."""
 
 from callfs import paths
 from callfs.account_rules import HOMES
+from callfs.errors import Conflict, ServiceUnavailable
 from callfs.fs.context import FileContext
+from callfs.fs.usage.reader import Accuracy
 from callfs.grants import USER
+from callfs.metadata.accounts import REMOVED_USERS, USERS
 from callfs.metadata.decisions.namespace.grants import SHARED
 from callfs.metadata.history.items import original_path
-from callfs.metadata.quotas import user_account
+from callfs.metadata.quotas import NOTHING, user_account
 from callfs.metadata.records import SEPARATOR
 
 _MAX_NAMED_DIRECTORIES = 5
@@ -14,11 +17,36 @@ _MAX_PATH_BYTES = 150
 """Longer paths are only counted, so that a warning fits into a header."""
 
 
+async def check_unused(context: FileContext, subject: str) -> None:
+    """
+    Check that a new user or group would take over nothing with its name.
+
+    A removed group leaves only grants, so its name is free once they are revoked. A user's name never is, because
+    the history also knows its owners by name.
+
+    :raises Conflict: the name was used before.
+    :raises ServiceUnavailable: the usage totals are not current, so that a user's files could be missed.
+    """
+    kind, _, name = subject.partition(":")
+    has_grants = bool(await SHARED.read_page(context.metadata, subject + SEPARATOR, limit=1))
+    if not has_grants and not (subject.startswith(USER) and await _was_user(context, name)):
+        return
+    problem = f"the {kind} name {name} was used before"
+    if holdings := await _holdings(context, subject):
+        problem += f", and a new {kind} would inherit {holdings}"
+    who = "person" if subject.startswith(USER) else "group"
+    raise Conflict(
+        f"{problem}. Choose another name. If the same {who} returns, add --reuse-name (in the API, reuse_name)",
+        name_was_used=True,
+        inherits=holdings,
+    )
+
+
 async def removal_warning(context: FileContext, subject: str) -> str | None:
     """Return what a removed user or group leaves behind, if anything."""
     kind, _, name = subject.partition(":")
     if holdings := await _holdings(context, subject):
-        return f"a new {kind} named {name} would inherit {holdings}"
+        return f"the {kind} name {name} keeps {holdings}; {_revoke_advice(subject)}"
     return None
 
 
@@ -26,16 +54,45 @@ async def inheritance_warning(context: FileContext, subject: str) -> str | None:
     """Return what a user or group that is about to be added inherits, if anything."""
     kind, _, name = subject.partition(":")
     if holdings := await _holdings(context, subject):
-        return f"the {kind} name {name} was used before, and inherits {holdings}"
+        return f"the {kind} name {name} was used before, and inherits {holdings}; {_revoke_advice(subject)}"
     return None
+
+
+async def _was_user(context: FileContext, name: str) -> bool:
+    """Return whether a user name has a record, a home, links or files, or was ever removed."""
+    metadata = context.metadata
+    if (
+        await USERS.read(metadata, name) is not None
+        or await REMOVED_USERS.read(metadata, name) is not None
+        or await _owns_home(context, name)
+        or await metadata.list_links(name, (context.credential_time(), b""), 1)
+    ):
+        return True
+    account = user_account(name)
+    reading = await context.usage.read(metadata, context.clock, context.now(), [account])
+    if reading.accuracy is not Accuracy.CURRENT:
+        raise ServiceUnavailable("no account can be created while the server counts its files; try again later")
+    return reading.users[account].total != NOTHING
+
+
+async def _owns_home(context: FileContext, name: str) -> bool:
+    home = await context.metadata.get(paths.join(HOMES, name))
+    return home is not None and home.owner == name
+
+
+def _revoke_advice(subject: str) -> str:
+    if subject.startswith(USER):
+        return (
+            f"'callfs access --user {subject.removeprefix(USER)}' lists the grants, and 'callfs revoke' ends them"
+        )
+    return "'callfs revoke' ends a grant"
 
 
 async def _holdings(context: FileContext, subject: str) -> str:
     parts, name = [], subject.partition(":")[2]
     if subject.startswith(USER):
-        home = await context.metadata.get(paths.join(HOMES, name))
-        if home is not None and home.owner == name:
-            parts.append(f"the home {home.path}")
+        if await _owns_home(context, name):
+            parts.append(f"the home {paths.join(HOMES, name)}")
         account = user_account(name)
         reading = await context.usage.read(context.metadata, context.clock, context.now(), [account])
         if account in reading.users and reading.users[account].total.files:
@@ -45,12 +102,7 @@ async def _holdings(context: FileContext, subject: str) -> str:
         if len(named) < len(directories):
             named.append(f"{len(directories) - len(named)} more")
         parts.append(f"the grants on {', '.join(named)}")
-    if not parts:
-        return ""
-    advice = "'callfs revoke' ends a grant"
-    if subject.startswith(USER):
-        advice = f"'callfs access --user {name}' lists the grants, and 'callfs revoke' ends them"
-    return f"{' and '.join(parts)}; {advice}"
+    return " and ".join(parts)
 
 
 async def _granted_directories(context: FileContext, subject: str) -> list[str]:

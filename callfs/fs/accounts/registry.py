@@ -6,14 +6,14 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 from twisted.logger import Logger
 
-from callfs.errors import CallFSError, Conflict, ServiceUnavailable
+from callfs.errors import CallFSError, Conflict
 from callfs.fs.accounts.display_names import DisplayNames
 from callfs.fs.accounts.groups import Groups
 from callfs.fs.accounts.homes import HOMES, create_home
 from callfs.fs.accounts.invitations import Invitations
 from callfs.fs.accounts.keys import Keys, first_key
 from callfs.fs.accounts.last_use import LastUse
-from callfs.fs.accounts.namesakes import inheritance_warning, removal_warning
+from callfs.fs.accounts.namesakes import check_unused, inheritance_warning, removal_warning
 from callfs.fs.accounts.second_factors import SecondFactors
 from callfs.fs.accounts.sessions import Sessions
 from callfs.fs.accounts.writer import (
@@ -24,17 +24,15 @@ from callfs.fs.accounts.writer import (
     commit,
     no_such_user,
     read_account,
+    read_revision,
 )
 from callfs.fs.context import FileContext
 from callfs.fs.history_allowance import grace_writes
 from callfs.fs.open_multipart import UnfinishedMultipart
-from callfs.fs.usage.reader import Accuracy
 from callfs.grants import USER
 from callfs.metadata.accounts import IDENTITIES, KEYS, REMOVED_USERS, USERS, Identity, User, check_name, is_name
-from callfs.metadata.decisions.namespace.grants import SHARED
 from callfs.metadata.decisions.tree import lock_records
-from callfs.metadata.quotas import NOTHING, user_account
-from callfs.metadata.records import SEPARATOR, Stored
+from callfs.metadata.records import Stored
 from callfs.runtime.deferreds import returns_deferred
 
 _log = Logger()
@@ -124,17 +122,18 @@ class Accounts:
         :param settings: returns the new record, given a blank one.
         :param may_reuse: whether the user may inherit what an earlier user left under the name.
         :raises callfs.errors.BadRequest: the name is malformed or reserved.
-        :raises Conflict: the name or the identity is taken.
+        :raises Conflict: the name or the identity is taken, or the name was used before.
         """
         context = self._context
         check_name("user", name)
 
         async def plan() -> Change[tuple[User, str | None]]:
+            revision = await read_revision(context)
             old = await USERS.read(context.metadata, name)
             if context.users.configured(name) is not None or (old is not None and old.value.configured_on is None):
                 raise Conflict(f"user {name} already exists; 'callfs user rotate {name}' generates a new key")
-            if not may_reuse and await was_used(context, name):
-                raise Conflict(f"the user name {name} has been used before")
+            if not may_reuse:
+                await check_unused(context, USER + name)
             # A user who was removed from the configuration while the node was stopped has left these behind.
             await self._revoke_links(name)
             blank = blank_user(context, name)
@@ -143,10 +142,13 @@ class Accounts:
             new = first_key(context, name, blank)
             user = replace(settings(blank), keys=(new.id,) if with_key else ())
             await self._check(account, user)
+            if user.identity is not None and await context.metadata.get(f"{HOMES}/{name}") is not None:
+                raise Conflict(f"{HOMES}/{name} exists")  # nobody would see the warning about a missing home
             writes = (*account.replace(user), *(KEYS.create(each, new.key) for each in user.keys))
-            return Change((user, new.token if with_key else None), writes, invalidates=old is not None)
+            token = new.token if with_key else None
+            return Change((user, token), writes, invalidates=old is not None, revision=revision)
 
-        inherited = await inheritance_warning(context, USER + name)
+        inherited = await inheritance_warning(context, USER + name) if may_reuse else None
         user, token = await commit(context, plan)
         home, problem = await create_home(context, name)
         return NewUser(user, token, home, "; ".join(filter(None, (problem, inherited))) or None)
@@ -265,25 +267,3 @@ class Accounts:
             raise Conflict("an administrator cannot be restricted; choose one of the two")
         if new.identity is not None and (owner := await self.find(new.identity)) not in (None, account.name):
             raise Conflict(f"this identity already belongs to the user {owner}")
-
-
-async def was_used(context: FileContext, name: str) -> bool:
-    """
-    Return whether a user name has a record, a home, grants, links or files, or was ever removed.
-
-    :raises ServiceUnavailable: the usage totals are not current, so that files could be missed.
-    """
-    metadata = context.metadata
-    if (
-        await USERS.read(metadata, name) is not None
-        or await REMOVED_USERS.read(metadata, name) is not None
-        or await metadata.get(f"{HOMES}/{name}") is not None
-        or await SHARED.read_page(metadata, USER + name + SEPARATOR, limit=1)
-        or await metadata.list_links(name, (context.credential_time(), b""), 1)
-    ):
-        return True
-    account = user_account(name)
-    reading = await context.usage.read(metadata, context.clock, context.now(), [account])
-    if reading.accuracy is not Accuracy.CURRENT:
-        raise ServiceUnavailable("no account can be created while the server counts its files; try again later")
-    return reading.users[account].total != NOTHING

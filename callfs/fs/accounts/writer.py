@@ -54,11 +54,14 @@ class Change[R]:
     The writes of one atomic change, and the result for its caller.
 
     :param invalidates: whether a process may have cached something that the change makes untrue.
+    :param revision: the result of :func:`read_revision` from before the plan's reads, if the plan depends on the
+        absence of a record. A compare-and-set alone would miss that the record was created and removed meanwhile.
     """
 
     result: R
     writes: Sequence[Write] = ()
     invalidates: bool = True
+    revision: SetRecord | None = None
 
 
 @dataclass(frozen=True)
@@ -98,6 +101,22 @@ class Account:
 def drop[R](kind: RecordKind[R], name: str) -> DropRecords:
     """Return the write that deletes a record, whatever its value."""
     return DropRecords(*key_range(kind.prefix + name))
+
+
+async def read_revision(context: FileContext) -> SetRecord:
+    """Return a write that changes nothing, and that conflicts with every later change that invalidates."""
+    stored = await REVISIONS.read(context.metadata, REVISION_NAME)
+    data = None if stored is None else stored.data
+    return SetRecord(REVISIONS.prefix + REVISION_NAME, data, data)
+
+
+def _revision_writes[R](context: FileContext, change: Change[R]) -> Sequence[Write]:
+    if not change.invalidates:
+        return () if change.revision is None else (change.revision,)
+    new = REVISIONS.create(REVISION_NAME, context.token_bytes(16))
+    if change.revision is None:
+        return drop(REVISIONS, REVISION_NAME), new
+    return (msgspec.structs.replace(new, old=change.revision.old),)
 
 
 def blank_user(context: FileContext, name: str) -> User:
@@ -194,8 +213,7 @@ async def commit[R](context: FileContext, plan: Callable[[], Awaitable[Change[R]
         writes = tuple(change.writes)
         if writes:
             writes = (*await _guard_caller(context, writes), *writes, *await _keep_labels(context, writes))
-        if writes and change.invalidates:
-            writes += (drop(REVISIONS, REVISION_NAME), REVISIONS.create(REVISION_NAME, context.token_bytes(16)))
+            writes += tuple(_revision_writes(context, change))
         try:
             if writes:
                 await context.metadata.apply(WriteRecords(at=context.now(), lock="accounts", writes=writes))

@@ -24,6 +24,7 @@ from callfs.metadata.sqlite.transaction import Transaction
 from callfs.migrations.raft.commands import Converted, convert, may_have_been_accepted
 from callfs.migrations.raft.sharing import SharingPolicies, depends_on_policy
 from callfs.migrations.stores.replication_queue import commands_for
+from callfs.migrations.stores.superseded_keys import key_changes
 from callfs.model import ROOT_INODE_ID, ROOT_USER, Principal
 from callfs.raft.messages import Entry
 from callfs.runtime.failpoints import no_failpoint
@@ -81,6 +82,8 @@ def apply_tail(
         for command in _remaining_work(results):
             with suppress(LinkNotFound):  # a later entry has removed it
                 transaction.apply(command)
+        for change in key_changes():
+            transaction.write(change(transaction.facts))
         transaction.flush()
         if refusals := _new_refusals(results):
             _report(connection, refusals, f"/refused-in-upgrade-{writer.meta.index}", token_bytes)

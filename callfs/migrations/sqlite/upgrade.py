@@ -95,7 +95,9 @@ def _convert(connection: sqlite3.Connection) -> None:
     connection.execute(_RECORDS)
     rows = connection.execute("SELECT inode_id, kind FROM replications ORDER BY blob_id").fetchall()
     transaction = Transaction(connection)
-    for change in changes(transaction.facts.chain(paths.ROOT)[0], [(unpack_id(id_), kind) for id_, kind in rows]):
+    queue = [(unpack_id(id_), kind) for id_, kind in rows]
+    is_raft_state = connection.execute("SELECT 1 FROM sqlite_schema WHERE name = 'raft_state'").fetchall()
+    for change in changes(transaction.facts.chain(paths.ROOT)[0], queue, with_keys=not is_raft_state):
         transaction.write(change(transaction.facts))
     transaction.flush()
     connection.execute("DROP TABLE main.replications")

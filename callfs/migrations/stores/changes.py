@@ -13,6 +13,7 @@ from callfs.metadata.records import DropRecords, SetRecord, key_range, prefix_ra
 from callfs.metadata.upgrade_progress import UpgradeProgress
 from callfs.migrations.stores.data_steps import Conversion
 from callfs.migrations.stores.replication_queue import commands_for, stored_task
+from callfs.migrations.stores.superseded_keys import key_changes
 from callfs.model import Inode
 
 Change = Callable[[Facts], tuple[Effect, ...]]
@@ -24,11 +25,13 @@ _REPLACEMENTS = "replacing/"
 """The records in which the nodes of formats 3 and 4 noted the unfinished uploads of SFTP."""
 
 
-def changes(root: Inode, queue: Sequence[tuple[str, str]]) -> Iterator[Change]:
+def changes(root: Inode, queue: Sequence[tuple[str, str]], with_keys: bool = True) -> Iterator[Change]:
     """
     Yield the changes in order. After an interruption, all of them can be applied again.
 
     :param queue: the inode ID and the stored target of each task in the replication queue.
+    :param with_keys: false for a Raft state, whose keys are converted after the tail of its log. The commands in
+        that tail expect the old values.
     """
     conversion, progress = Conversion(root), UpgradeProgress()
     for inode_id in conversion.inode_ids:
@@ -37,6 +40,8 @@ def changes(root: Inode, queue: Sequence[tuple[str, str]]) -> Iterator[Change]:
         for command in commands_for(inode_id, stored_task(target)):
             yield partial(_decide, command)
         progress.report(done, len(queue), "pending replicas")
+    if with_keys:
+        yield from key_changes()
     yield lambda _facts: (DropRecords(*key_range(_FEATURE_LEVEL)), DropRecords(*prefix_range(_REPLACEMENTS)))
 
 

@@ -73,7 +73,7 @@ def test_owners_on_the_go_server(start_daemon):
         done = importing(daemon, server.url, daemon.client("alice").made("/in"), **GO_KEY)
         assert [client.stat(f"/in/{path}").owner for path in owners] == ["alice", "api-user-0", "alice", "dana"]
     assert "belong to alice: Build Bot, api-user-1\n" in done.stderr
-    assert "`callfs user add`: dana\n" in done.stderr
+    assert "`callfs user add --reuse-name`: dana\n" in done.stderr
 
 
 def test_a_faulty_server(node, admin, top):

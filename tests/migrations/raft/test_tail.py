@@ -14,11 +14,13 @@ from callfs.encryption.keys import Keyring
 from callfs.grants import settings_of
 from callfs.locks.raft.service import LOCKS
 from callfs.locks.raft.table import LockTable
-from callfs.metadata.commands import RevokeLink, SetDirectory
+from callfs.metadata.accounts import KEYS, Key
+from callfs.metadata.commands import RevokeLink, SetDirectory, WriteRecords
 from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.metadata.raft.codec import encode_command
 from callfs.metadata.raft.execute import METADATA
 from callfs.metadata.raft.state_files import StateDirectory, current_state
+from callfs.metadata.records import SetRecord
 from callfs.metadata.refused_changes import REFUSED_CHANGES, RefusedChanges
 from callfs.metadata.sqlite import queries
 from callfs.metadata.storage.stored import S3, stored_of
@@ -70,6 +72,15 @@ def fields(command, **more):
 def refused(connection):
     rows = connection.execute("SELECT value FROM records WHERE key LIKE ?", (REFUSED_CHANGES.prefix + "%",))
     return [msgspec.msgpack.decode(value, type=RefusedChanges) for (value,) in rows]
+
+
+def test_a_key_that_the_tail_rotates_gets_an_end(applied):
+    key = Key(user="dora", user_id="1", digests=(b"old",), created_at=0, level=Level.MANAGE)
+    created = KEYS.create("0" * 16, key)
+    rotated = SetRecord(created.key, created.new, msgspec.msgpack.encode(replace(key, digests=(b"new", b"old"))))
+    commands = [WriteRecords(at=1, lock="accounts", writes=(each,)) for each in (created, rotated)]
+    rows = applied(FORMAT_7, *commands).execute("SELECT key, value FROM records WHERE key = ?", (created.key,))
+    assert KEYS.decode(rows.fetchall())[0].value.previous_expires_at is not None
 
 
 def test_private_uploads_stay_private(applied, make):

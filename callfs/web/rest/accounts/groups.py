@@ -24,10 +24,13 @@ class GroupOrder(JsonBody, frozen=True):
     A group and its new members.
 
     :param group: 1 to 64 of A-Z a-z 0-9 . _ @ -
+    :param reuse_name: whether a new group may take over the grants of a removed one. Otherwise, such a name gets
+        409 with name_was_used.
     """
 
     group: str
     members: _Members = ()
+    reuse_name: bool = False
 
 
 class GroupMembers(JsonBody, frozen=True):
@@ -73,7 +76,7 @@ class GroupResource:
     async def add(self, request: Request, body: GroupOrder) -> Response:
         """Create a group if needed and add members to it."""
         record_subject(request, "group", body.group)
-        return no_content_response(await self._groups.add(body.group, body.members))
+        return no_content_response(await self._groups.add(body.group, body.members, body.reuse_name))
 
     @route(
         router,

@@ -74,6 +74,7 @@ class _Key(Struct):
     :param signing: whether the key can sign tokens.
     :param last_used_at: when the key was last used, or null if no use is recorded. It can be an hour behind.
     :param never_used: whether the key is known to be unused.
+    :param previous_expires_at: the end of the secret from before the last rotation, or null if there is none.
     """
 
     id: str
@@ -88,6 +89,7 @@ class _Key(Struct):
     signing: bool
     last_used_at: DateTime | None
     never_used: bool
+    previous_expires_at: DateTime | None
 
 
 class NewKey(_Key):
@@ -176,10 +178,7 @@ class KeyResource:
 
     def _master(self, kind: str) -> bytes:
         if not self._signing.masters:
-            raise Conflict(
-                f"{kind} keys need auth.key_secret: set it to the same random secret of at least 16 characters on "
-                "all nodes, and reload them"
-            )
+            raise Conflict(f"{kind} keys need auth.key_secret")  # callfs.web.remedy adds the steps
         return self._signing.masters[0]
 
     @route(router, "/v1/keys", parameters=(_USER,), precheck=_require_unlimited)
@@ -228,4 +227,5 @@ def _describe(key_id: str, key: Key) -> _Key:
         signing=key.is_signing,
         last_used_at=None if key.last_used_at is None else rfc3339(key.last_used_at),
         never_used=key.is_unused,
+        previous_expires_at=None if key.previous_expires_at is None else rfc3339(key.previous_expires_at),
     )

@@ -56,10 +56,13 @@ class UserOrder(UserChange, frozen=True, kw_only=True):
 
     :param user: 1 to 64 of A-Z a-z 0-9 . _ @ -
     :param create_key: whether the user gets an API key. A person who only uses the web UI needs none.
+    :param reuse_name: whether the user may take over the home, files and grants of a name that was used before.
+        Otherwise, such a name gets 409 with name_was_used.
     """
 
     user: str
     create_key: bool = True
+    reuse_name: bool = False
 
 
 class _OwnChange(JsonBody, frozen=True):
@@ -81,7 +84,10 @@ class _KnownNames(Struct):
 
 
 class Rotation(JsonBody, frozen=True):
-    """:param now: whether to revoke the previous secrets, remove the password and end all sessions."""
+    """
+    :param now: whether to revoke the previous secrets, remove the password and end all sessions. Otherwise, the
+        previous secret works for 24 hours, until previous_expires_at.
+    """
 
     now: bool = False
 
@@ -147,14 +153,9 @@ class ChangedAccount(Account):
 
 
 class Accounts(Struct):
-    """
-    The users with their settings, sorted by name.
-
-    :param restrict_new_users: always true.
-    """
+    """The users with their settings, sorted by name."""
 
     accounts: list[Account]
-    restrict_new_users: bool
 
 
 class NewUser(Account):
@@ -236,7 +237,7 @@ class UserResource:
     async def list_in_full(self, request: Request) -> Accounts:
         """List all users with their settings."""
         accounts = [self._describe(name, user) for name, user in (await self._accounts.all()).items()]
-        return Accounts(accounts, restrict_new_users=True)
+        return Accounts(accounts)
 
     @route(router, "/v1/users", methods=("POST",), access=Access.ADMIN, action="add users", status=201)
     @Operation("addUser", "users", errors=(409, 504, 507))
@@ -250,7 +251,7 @@ class UserResource:
             body.user,
             lambda user: body.apply(user, self._accounts.display_names.parse),
             with_key=body.create_key,
-            may_reuse=True,
+            may_reuse=body.reuse_name,
         )
         account = self._describe(body.user, new.user)
         return NewUser(**asdict(account), key=new.token or "", home=new.home, warning=new.warning)

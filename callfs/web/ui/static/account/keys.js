@@ -114,6 +114,11 @@ function accessOf({ level, path }) {
 }
 
 /** The server records a key's use once per hour. */
+function expiryOf({ expires_at: end, previous_expires_at: previousEnd }) {
+  const isRotating = previousEnd && new Date(previousEnd) > new Date();
+  return html`${end ? dateText(end) : "Never"}${isRotating && html`<small>The previous key works until ${dateText(previousEnd, true)}</small>`}`;
+}
+
 function lastUseOf({ last_used_at: at, never_used: isUnused }) {
   if (at) return dateText(at, true);
   return isUnused ? "Never" : "Unknown";
@@ -150,7 +155,7 @@ export function KeyTable({ me, result }) {
     ["Access", accessOf],
     ["Created", (key) => dateText(key.created_at)],
     ["Last used", lastUseOf],
-    ["Expires", (key) => (key.expires_at ? dateText(key.expires_at) : "Never")],
+    ["Expires", expiryOf],
     ["", (key) => html`<${Action} class="danger" run=${() => revoke(key)}>Revoke<//>`],
   ];
   const table = ({ keys }) => html`<${Table} label="Keys" columns=${columns} rows=${keys} keyOf=${(key) => key.id} empty="No stored keys." />`;

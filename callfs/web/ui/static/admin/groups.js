@@ -7,14 +7,15 @@ import { useLoad } from "../common/hooks.js";
 import { personText } from "../common/people.js";
 import { html } from "../common/preact.js";
 import { Action, Field, Form, Loaded, Table } from "../common/widgets.js";
-import { changeName } from "./namesakes.js";
+import { addName, changeName } from "./namesakes.js";
 import { Heading, useFilter } from "./widgets.js";
 
 const MAX_NAMES = 8;
 
 /** Return whether the identity provider determines a group's members. */
 export const isFromProvider = (group) => group.startsWith("oidc:");
-export const addMembers = (group, members) => changeName("POST", "groups", { group, members });
+export const addMembers = (group, members) =>
+  addName("group", group, (reuse_name) => changeName("POST", "groups", { group, members, reuse_name }));
 export const removeMembers = (group, members) => call("POST", `groups/${group}/remove-members`, { members });
 
 const namesIn = (text) => text.split(/[\s,]+/).filter(Boolean);
@@ -70,7 +71,7 @@ export function Groups() {
     result.reload();
   }
   async function remove(group) {
-    const text = "Its members lose the access that is granted to it. The grants stay, and apply to a new group with this name.";
+    const text = "Its members lose the access that is granted to it. The grants stay, and apply again only if you let the group return.";
     if (await confirm(`Delete the group ${group}?`, text, "Delete", () => changeName("DELETE", `groups/${group}`))) result.reload();
   }
 

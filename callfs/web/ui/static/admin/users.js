@@ -12,7 +12,7 @@ import { notify, notifyError } from "../common/toasts.js";
 import { Action, Check, Field, Loaded, Meter, Problem, Table } from "../common/widgets.js";
 import { Credentials, invite, showInvitation } from "./credentials.js";
 import { addMembers, isFromProvider, removeMembers } from "./groups.js";
-import { changeName } from "./namesakes.js";
+import { addName, changeName } from "./namesakes.js";
 import { changedSettings, QUOTA_SETTINGS, Settings } from "./values.js";
 import { Badge, Heading, showSecret, useFilter } from "./widgets.js";
 
@@ -92,7 +92,9 @@ async function addAccount(onAdded) {
     // An administrator cannot be restricted, so that choice overrides the preselected restriction.
     const is_restricted = values.is_restricted && !is_admin;
     const display_name = values.display_name.trim() || undefined;
-    const { key, home, warning } = await withConfirmation(() => call("POST", "users", { user, display_name, is_admin, is_restricted, quota, create_key: method === "key" })).catch((error) => {
+    const order = { user, display_name, is_admin, is_restricted, quota, create_key: method === "key" };
+    const send = (reuse_name) => withConfirmation(() => call("POST", "users", { ...order, reuse_name }));
+    const { key, home, warning } = await addName("user", user, send).catch((error) => {
       // Only the name can conflict in this request. The server's advice is for the command line.
       throw error.code === "CONFLICT" ? new Error(`User ${user} already exists. Choose another name.`) : error;
     });
@@ -162,7 +164,7 @@ export function Users({ me }) {
     result.reload();
   }
   async function remove({ user }) {
-    const text = "Their keys, password, memberships and links are deleted. Their files and grants stay, and pass to any later user of this name. This cannot be undone.";
+    const text = "Their keys, password, memberships and links are deleted. Their files and grants stay, in case they return. This cannot be undone.";
     if (await confirm(`Remove ${personText(user)}?`, text, "Remove", () => changeName("DELETE", `users/${user}`))) result.reload();
   }
   const showCredentials = (account) =>
