@@ -45,7 +45,6 @@ class ApiKeys:
 
     :param pepper: :data:`PEPPER_BYTES` random bytes, unique to this process.
     :param users: each user's keys, by user ID. Any of a user's keys is accepted.
-    :param legacy: unnamed keys. The n-th key, counting from 0, belongs to ``api-user-<n>``.
     :param admins: the user IDs of administrators.
     :param internal_secrets: the secrets that peers send. Each authenticates as the user ``internal-proxy``.
     :ivar counts: the number of keys of each user.
@@ -57,19 +56,17 @@ class ApiKeys:
         self,
         pepper: bytes,
         users: Mapping[str, Sequence[str]],
-        legacy: Sequence[str] = (),
         admins: Iterable[str] = (),
         internal_secrets: Sequence[str] = (),
     ) -> None:
         self._keyed_hasher = hashlib.blake2b(key=pepper, digest_size=32)
         self.sessions = BrowserSessions()
         self.signing = SigningSecrets()
-        self.replace(users, legacy, admins, internal_secrets)
+        self.replace(users, admins, internal_secrets)
 
     def replace(
         self,
         users: Mapping[str, Sequence[str]],
-        legacy: Sequence[str] = (),
         admins: Iterable[str] = (),
         internal_secrets: Sequence[str] = (),
         session_secrets: Sequence[bytes] = (),
@@ -83,7 +80,6 @@ class ApiKeys:
         """
         administrators = {ROOT_USER, *admins}
         named = [(user, key) for user, keys in users.items() for key in keys]
-        named += [(f"api-user-{number}", key) for number, key in enumerate(legacy)]
         principals = {self._digest(key): Principal(user, user in administrators) for user, key in named}
         internal = {self._digest(secret): INTERNAL for secret in internal_secrets}
         self.counts = Counter(user for user, _ in named)

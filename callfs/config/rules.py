@@ -100,20 +100,21 @@ def rule_problems(config: Config) -> list[Problem]:
 
 def rule_warnings(config: Config, implied: Container[str]) -> list[str]:
     """Return warnings about settings that are allowed but discouraged."""
-    warnings = []
-    if config.auth.api_keys:
-        warnings.append(
-            "auth.api_keys: the user of each key, api-user-<n>, depends on the key's position in the list: name "
-            "the users in auth.api_key_users instead"
-        )
-    known = config.auth.keys_by_user()
     # Omit the name, in case someone entered an API key instead of a user ID.
-    warnings += [
-        f"auth.admins[{i}]: this user has no key" for i, user in enumerate(config.auth.admins) if user not in known
+    warnings = [
+        f"auth.admins[{i}]: this user has no key"
+        for i, user in enumerate(config.auth.admins)
+        if not _may_have_key(config, user)
     ]
     if config.is_url_guessed and has_peers(config):
         warnings.append(guessed_url_warning(config))
     return [*warnings, *unused_option_warnings(config, implied)]
+
+
+def _may_have_key(config: Config, user: str) -> bool:
+    if _NUMBERED_USER.fullmatch(user):
+        return bool(config.auth.api_keys)  # only the metadata store knows their numbers
+    return user in config.auth.named_keys()
 
 
 def has_peers(config: Config) -> bool:

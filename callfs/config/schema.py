@@ -152,6 +152,9 @@ class AuthConfig:
     The ``auth`` section: API keys, administrators and secrets.
 
     If a secret is a list, the first entry is used and all entries are accepted.
+
+    :param numbered_keys: not a setting. A running node fills in the keys of ``api_keys`` by the user that the
+        metadata store remembers for them.
     """
 
     api_key_users: Annotated[Mapping[str, Keys], MapOf(USER_ID_OF_KEY, OneOrMore(SecretText(bearer=True)))] = field(
@@ -165,10 +168,13 @@ class AuthConfig:
     single_use_link_secret: Annotated[Keys, Optional(OneOrMore(SecretText()), empty_value=())] = ()
     key_secret: Annotated[Keys, Optional(OneOrMore(SecretText()), empty_value=())] = ()
     oidc: OidcConfig = field(default_factory=OidcConfig)
+    numbered_keys: Mapping[str, Keys] | None = None
 
     def keys_by_user(self) -> dict[str, Keys]:
-        """Return all API keys by user. Key n of ``api_keys``, counting from 0, belongs to ``api-user-<n>``."""
-        numbered = {f"api-user-{n}": (key,) for n, key in enumerate(self.api_keys)}
+        """Return all API keys by user. Without ``numbered_keys``, key n of ``api_keys`` gets ``api-user-<n>``."""
+        numbered = self.numbered_keys
+        if numbered is None:
+            numbered = {f"api-user-{n}": (key,) for n, key in enumerate(self.api_keys)}
         return {**self.named_keys(), **numbered}
 
     def single_key_users(self) -> frozenset[str]:
@@ -553,7 +559,7 @@ def _value_types(cls: Any = Config, prefix: str = "") -> Iterator[tuple[str, Val
     for name, hint in get_type_hints(cls, include_extras=True).items():
         if is_dataclass(hint):
             yield from _value_types(hint, f"{prefix}{name}.")
-        else:
+        elif hasattr(hint, "__metadata__"):
             yield prefix + name, next(extra for extra in hint.__metadata__ if isinstance(extra, ValueType))
 
 

@@ -9,9 +9,7 @@ from callfs.web.links.guard import embedded_limit
 
 def apply_config(node: Node, config: Config) -> None:
     """Apply the keys, secrets, certificates, limits and log settings of this configuration."""
-    load_keys(node.keys, config)
-    load_root_password(node.root_password, node.filesystem.users, config)
-    node.filesystem.replace_users(configured_users(config), clean_up=not node.processes.is_worker)
+    apply_users(node, config)
     node.peer_clients.client.replace_secrets(config.auth.internal_proxy_secret)
     node.internal_secrets[:] = encode_secrets(config.auth.internal_proxy_secret)
     node.filesystem.replace_link_secrets(encode_secrets(config.auth.single_use_link_secret))
@@ -30,12 +28,21 @@ def apply_config(node: Node, config: Config) -> None:
     node.filesystem.policies.max_keep = int(limits.max_retention)
     node.filesystem.context.quotas.protects_fresh_history = limits.protect_fresh_history
     node.filesystem.context.quotas.protected_seconds = limits.protect_history_for or 0
-    node.filesystem.context.quotas.single_key_users = config.auth.single_key_users()
     node.limits.generate.replace(limits.link_generate_rate, limits.link_generate_burst)
     node.limits.download.replace(limits.download_rate, limits.download_burst)
     node.limits.embedded.replace(*embedded_limit(limits.download_rate, limits.download_burst))
     node.limits.auth_failures.replace(limits.auth_failures / 60, limits.auth_failures)
     apply_site_settings(node, config)
+
+
+def apply_users(node: Node, config: Config) -> None:
+    """Apply the users of this configuration, and their keys."""
+    load_keys(node.keys, config)
+    load_root_password(node.root_password, node.filesystem.users, config)
+    node.filesystem.replace_users(
+        configured_users(config), clean_up=node.site.ready and not node.processes.is_worker
+    )
+    node.filesystem.context.quotas.single_key_users = config.auth.single_key_users()
 
 
 def apply_site_settings(node: Node, config: Config) -> None:

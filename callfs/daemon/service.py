@@ -23,6 +23,7 @@ from callfs.config.loader import LoadedConfig
 from callfs.config.reload import Changes, apply_reload, reloadable_changes
 from callfs.config.schema import Config
 from callfs.config.sources import ConfigurationError
+from callfs.daemon.admission import Admission
 from callfs.daemon.foreign_files import (
     bucket_notice,
     data_directory_notice,
@@ -40,7 +41,7 @@ from callfs.daemon.process import (
     raise_file_limit,
 )
 from callfs.daemon.readiness import ReadinessChecks
-from callfs.daemon.reloading import apply_config, apply_site_settings
+from callfs.daemon.reloading import apply_config, apply_site_settings, apply_users
 from callfs.daemon.root_user import check_root_user
 from callfs.daemon.shutdown import Shutdown
 from callfs.daemon.startup_checks import IdentityChecks
@@ -58,6 +59,7 @@ from callfs.errors import (
     StartupError,
     UpgradeWaiting,
 )
+from callfs.fs.accounts.configured import ConfiguredUsers
 from callfs.jobs.duplicate_id import DuplicateIdWatch
 from callfs.jobs.heartbeat import Heartbeat
 from callfs.jobs.notifications.notifier import startup_problem
@@ -140,6 +142,9 @@ class NodeService(Service):
         self._node.metrics.lost_log_events(observer.lost_events)
         self._checks = ReadinessChecks(self._node, loaded.config, reactor)
         self._identity_checks = IdentityChecks(self._node, loaded.config, self._checks, reactor)
+        filesystem = self._node.filesystem
+        self._admission = Admission(ConfiguredUsers(filesystem.context, filesystem.accounts), loaded.config.auth)
+        self._admitting: Deferred[None] | None = None
 
     # Starting
 
@@ -235,12 +240,13 @@ class NodeService(Service):
         await self._retry_until_available(self._identity_checks.check_advertised_url)
         await self._retry_until_available(self._node.clock_watch.check)
         await self._retry_until_available(lambda: check_root_user(config.auth, node.filesystem.users))
+        await self._retry_until_available(self._admit_first_users)
         if node.cache_keeper is not None:
             self._report_status("checking the read cache")
         await self._retry_until_available(lambda: node.cache_tracker.open(lambda: self._is_stopping))
         await node.epoch_start.record()
         await self._retry_until_available(lambda: create_buckets(config, node.filesystem))
-        await node.processes.start_workers(node, self._config)
+        await node.processes.start_workers(node, self._admission.admitted(self._config))
         if self._is_stopping:
             raise _Interrupted
         await self._become_ready()
@@ -256,7 +262,6 @@ class NodeService(Service):
         await deferToThreadPool(self._reactor, node.pools.queries, end_upgrade, self._config)
         await self._remove_staged_blobs()
         await node.filesystem.uploads.start()
-        await node.filesystem.accounts.forget_configured()
         if node.maintenance_lease is not None:
             await node.maintenance_lease.poll()  # the first runs of the jobs depend on it
         self._node.jobs.startService()
@@ -282,8 +287,7 @@ class NodeService(Service):
 
     def _switch_certificate(self) -> Deferred[None]:
         """Make every process load the new certificate. The configuration file is not read again."""
-        apply_config(self._node, self._config)
-        return self._node.processes.reload(self._config)
+        return self._apply_everywhere()
 
     def _report_foreign_files(self, notice: str | None) -> None:
         if notice is not None:
@@ -465,6 +469,16 @@ class NodeService(Service):
         node.jobs.add("the heartbeat", heartbeat)
         heartbeat.startService()
 
+    @returns_deferred
+    async def _admit_first_users(self) -> None:
+        try:
+            await self._admission.record()
+        except CallFSError as error:
+            if not self._admission.has_begun:
+                raise
+            self._admit_later(error)  # reads need no writable store
+        apply_users(self._node, self._admission.admitted(self._config))
+
     async def _confirm_keys(self) -> None:
         """Stop the node if it lacks a key that was enabled while it was not registered."""
         try:
@@ -521,9 +535,46 @@ class NodeService(Service):
             self._log.warn("{warning}", event="configuration_warning", warning=warning)
         self._apply_log_settings(loaded.config)
         self._config = apply_reload(self._config, loaded.config)
-        apply_config(self._node, self._config)
+        self._admission.submit(self._config.auth)
         self._node.reports.loaded = replace(loaded, config=self._config)
-        self._node.processes.reload(self._config).addCallback(lambda _: self._reloaded(changes))
+        applied = self._apply_everywhere()
+        applied.addCallback(lambda _: self._admit_new_users())
+        applied.addCallback(lambda _: self._reloaded(changes))
+
+    def _apply_everywhere(self) -> Deferred[None]:
+        """Apply the current configuration in this process at once, and then in the workers."""
+        config = self._admission.admitted(self._config)
+        apply_config(self._node, config)
+        return self._node.processes.reload(config)
+
+    @returns_deferred
+    async def _admit_new_users(self) -> None:
+        """Make one attempt to record the reloaded users, and apply the result."""
+        if not self._admission.has_begun or self._is_stopping:
+            return  # the startup records them
+        before = self._admission.admitted(self._config)
+        try:
+            await self._admission.record()
+        except CallFSError as error:
+            self._admit_later(error)
+        if not self._is_stopping and self._admission.admitted(self._config) != before:
+            await self._apply_everywhere()
+
+    def _admit_later(self, error: CallFSError) -> None:
+        if self._admitting is None:
+            self._log.warn(
+                "the users in the configuration cannot be recorded yet, and new ones must wait: {reason}",
+                event="users_not_recorded",
+                reason=error.message,
+            )
+            self._admitting = self._keep_admitting()
+
+    @returns_deferred
+    async def _keep_admitting(self) -> None:
+        while self._admission.has_pending and not self._is_stopping:
+            await deferLater(self._reactor, _STORE_RETRY_SECONDS)
+            await self._admit_new_users()
+        self._admitting = None
 
     def _reloaded(self, changes: Changes) -> None:
         self._supervisor.reloaded("serving")

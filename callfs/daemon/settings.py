@@ -64,18 +64,15 @@ def configured_users(config: Config) -> list[Principal]:
 def load_keys(keys: ApiKeys, config: Config) -> None:
     """Replace the accepted keys with those of this configuration."""
     auth = config.auth
+    users = {user: [key.reveal() for key in user_keys] for user, user_keys in auth.keys_by_user().items()}
     keys.replace(
-        {user: [key.reveal() for key in user_keys] for user, user_keys in auth.named_keys().items()},
-        [key.reveal() for key in auth.api_keys],
+        users,
         auth.administrators(),
         [secret.reveal() for secret in auth.internal_proxy_secret],
         encode_secrets(auth.single_use_link_secret),
         [node_token(secret, config.instance_discovery.instance_id) for secret in auth.internal_proxy_secret],
     )
-    keys.signing.replace(
-        {user: [key.reveal() for key in user_keys] for user, user_keys in auth.keys_by_user().items()},
-        encode_secrets(auth.key_secret),
-    )
+    keys.signing.replace(users, encode_secrets(auth.key_secret))
 
 
 def load_root_password(root: RootPassword, users: Users, config: Config) -> None:

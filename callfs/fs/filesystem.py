@@ -152,16 +152,14 @@ class Filesystem:
 
     def replace_users(self, users: Iterable[Principal], clean_up: bool) -> None:
         """
-        Replace the configured users. The links of a removed user stop working immediately.
+        Replace the configured users. The links and stored keys of a removed user stop working immediately.
 
-        :param clean_up: whether to also revoke those links and delete the user's unfinished uploads, so that a new
-            user with the same ID does not inherit them. One process per node does this.
+        :param clean_up: whether to also delete the user's unfinished uploads, so that a new user with the same ID
+            does not inherit them. One process per node does this.
         """
         removed = self.users.replace(users)
         if removed and clean_up:
             self.uploads.remove_expired_soon()
-            self.context.background.shield(self.links.revoke_all(removed))
-            self.context.background.shield(self.accounts.forget_configured(removed))
 
     async def api_endpoint(self, instance_id: str) -> str | None:
         """

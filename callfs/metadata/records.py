@@ -12,6 +12,7 @@ Key                              Exported  Value
 ``arrival/<path>``, ``fate/``    yes       The former paths and the successors by which the history follows files
 ``bucket/<setting>/<ID>``        yes       A bucket's CORS rules, lifecycle rules or tags
 ``change/<position>``            no        An entry of the change feed
+``configured-user/<name>``       yes       The hashed keys of a user who is or was in the configuration
 ``copy/<inode ID>``              yes       The lease of a directory copy in progress
 ``former-key/<ID>``              yes       The user and label of a deleted key or session
 ``history/<path>``, ``expiry/``  rebuilt   The indexes of the history

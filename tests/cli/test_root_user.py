@@ -26,7 +26,7 @@ def root(user="app", password=PASSWORD):
 
 @pytest.fixture
 def node(tmp_path):
-    with closing(Daemon(tmp_path, s3_settings({"auth": {"stored_users": True}}))) as node:
+    with closing(Daemon(tmp_path, s3_settings({}))) as node:
         yield node
 
 
@@ -99,7 +99,9 @@ def test_a_start_without_the_root_user(node, has_record):
     assert restart(node, root()).client(None).request("HEAD", link).status == 200
     assert restart(node, ABSENT).client(None).request("HEAD", link).status >= 400
     assert status_of(restart(node, root()), PASSWORD) == 200
-    assert (node.client(None).request("HEAD", link).status == 200) != has_record
+    assert node.client(None).request("HEAD", link).status == 200
+    restart(node, ABSENT)
+    assert restart(node, root(password=WRONG)).client(None).request("HEAD", link).status >= 400
 
 
 def attempts(node, password):

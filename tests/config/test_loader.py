@@ -338,10 +338,10 @@ def test_unreadable_file_is_the_only_problem(folder: Folder) -> None:
     assert len(folder.problems("auth: [", auth=False)) == 1
 
 
-def test_legacy_keys_warn(folder: Folder) -> None:
-    """The legacy list works and warns that its users depend on their position."""
-    loaded = folder.load("auth: {api_keys: [first-key-0123456789, second-key-0123456789]}")
-    assert [warning.partition(":")[0] for warning in loaded.warnings] == ["auth.api_keys"]
+def test_unnamed_keys(folder: Folder) -> None:
+    """The list needs no warning, even about an administrator whose number only the store knows."""
+    loaded = folder.load("auth: {api_keys: [first-key-0123456789, second-key-0123456789], admins: [api-user-2]}")
+    assert loaded.warnings == ()
     keys = loaded.config.auth.keys_by_user()
     assert keys["api-user-1"][0].reveal() == "second-key-0123456789"
     assert keys["alice"][0].reveal() == ALICE

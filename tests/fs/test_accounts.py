@@ -37,7 +37,7 @@ from callfs.web.routing import Access
 from callfs.web.server.http.request_head import RequestHead
 from tests.backends.support import make_local
 from tests.support import unguarded
-from tests.support.engine import ADMIN, ALICE, BOB, USERS, EngineCase, Feed, outcome, settled, started
+from tests.support.engine import ADMIN, ALICE, USERS, EngineCase, Feed, outcome, settled, started
 from tests.support.routes import MemoryBody
 from tests.support.ssh_keys import public_line
 
@@ -455,7 +455,7 @@ class TestNames(AccountCase):
         await self.filesystem.links.issue(dora, "/home/dora/f", 60)
         for configured in ([*USERS, Principal("dora")], USERS):
             self.other.replace_users(configured, clean_up=True)
-        await self.other.wait_for_background_tasks()
+        await self.other.accounts.forget_configured("dora")
         assert len(await self.store.list_links("dora", (0, b""), 10)) == 1
 
     async def test_a_used_name_is_not_given_out_automatically(self):
@@ -465,7 +465,7 @@ class TestNames(AccountCase):
         await self.accounts.add("removed")
         await self.filesystem.session(ADMIN).remove("/home/removed")
         await self.done(self.accounts.remove("removed"))
-        await elsewhere.accounts.forget_configured(["dropped"])
+        await elsewhere.accounts.forget_configured("dropped")
         await self.filesystem.session(Principal("home", is_admin=True)).create_directory("/home/home")
         await self.put("/f", principal=Principal("file"))
         await self.filesystem.session(ADMIN).create_directory("/d")
@@ -528,14 +528,13 @@ class TestNames(AccountCase):
         for_bob = self.accounts.groups.add("team", ["bob"])
         await self.refused(Conflict, self.after_the_check(groups, for_bob, come_and_go))
 
-    async def test_keys_end_with_a_configured_user(self):
+    async def test_keys_are_suspended_with_a_configured_user(self):
         alices, bobs = [(await self.accounts.keys.create(name)).token for name in ("alice", "bob")]
-        self.other.replace_users([BOB], clean_up=True)
-        assert not await self.is_accepted(alices)
-        await self.other.wait_for_background_tasks()
-        await self.make_filesystem(users=[]).accounts.forget_configured()  # a start without bob
-        self.other.replace_users(USERS, clean_up=True)
+        self.other.replace_users([], clean_up=True)
         assert [await self.is_accepted(each) for each in (alices, bobs)] == [False, False]
+        await self.other.accounts.forget_configured("bob")
+        self.other.replace_users(USERS, clean_up=True)
+        assert [await self.is_accepted(each) for each in (alices, bobs)] == [True, False]
 
     async def test_groups(self):
         self.patch(groups, "MAX_MEMBERS_PER_CHANGE", 2)

@@ -24,8 +24,9 @@ def keys() -> ApiKeys:
             "alice": ["alice-key-number-1", "alice-key-number-2"],
             "carol": ["carol-key-number-1"],
             "zoë": ["schlüssel-der-zoë"],
+            "api-user-0": ["legacy-key-number-0"],
+            "api-user-1": ["legacy-key-number-1"],
         },
-        legacy=["legacy-key-number-0", "legacy-key-number-1"],
         admins=["carol", "api-user-1"],
         internal_secrets=[SECRET, "older-" + SECRET],
     )

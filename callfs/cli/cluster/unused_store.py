@@ -27,7 +27,8 @@ HAS_ENTRIES = """
 """Finds an entry other than the root and the hidden directories."""
 _HAS_RECORDS = """
     SELECT 1 FROM records
-    WHERE substr(key, 1, instr(key, '/')) NOT IN ('job/', 'node/', 'usage/', 'change/', 'walk/', 'tiering/')
+    WHERE substr(key, 1, instr(key, '/'))
+        NOT IN ('job/', 'node/', 'usage/', 'change/', 'walk/', 'tiering/', 'configured-user/')
     LIMIT 1
 """
 """Finds a record that is not the daemon's own."""

@@ -5,6 +5,7 @@ Users, groups and keys in the metadata store.
 :mod:`callfs.fs.users`.
 
 - ``registry``, ``groups``, ``keys``: manage users, groups and keys
+- ``recognition``, ``configured``: decide and record who the users in a changed configuration are
 - ``writer``: commits changes so that an acknowledged revocation holds everywhere
 - ``display_names``: validates and sets display names
 - ``homes``: creates home directories

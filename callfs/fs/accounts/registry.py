@@ -1,12 +1,11 @@
 """Adds, lists, changes and removes users. Any node can do this."""
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from msgspec.structs import replace
-from twisted.logger import Logger
 
-from callfs.errors import CallFSError, Conflict
+from callfs.errors import Conflict
 from callfs.fs.accounts.display_names import DisplayNames
 from callfs.fs.accounts.groups import Groups
 from callfs.fs.accounts.homes import HOMES, create_home
@@ -33,9 +32,6 @@ from callfs.grants import USER
 from callfs.metadata.accounts import IDENTITIES, KEYS, REMOVED_USERS, USERS, Identity, User, check_name, is_name
 from callfs.metadata.decisions.tree import lock_records
 from callfs.metadata.records import Stored
-from callfs.runtime.deferreds import returns_deferred
-
-_log = Logger()
 
 
 @dataclass(frozen=True)
@@ -134,7 +130,7 @@ class Accounts:
                 raise Conflict(f"user {name} already exists; 'callfs user rotate {name}' generates a new key")
             if not may_reuse:
                 await check_unused(context, USER + name)
-            # A user who was removed from the configuration while the node was stopped has left these behind.
+            # A user who was removed from the configuration has left these behind.
             await self._revoke_links(name)
             blank = blank_user(context, name)
             now = context.now()
@@ -208,37 +204,19 @@ class Accounts:
         self._on_removed()
         return warning
 
-    @returns_deferred
-    async def forget_configured(self, names: Iterable[str] | None = None) -> None:
-        """
-        Delete the records, keys and locks of users who were removed from the configuration. Errors are logged.
+    async def suspend_configured(self, name: str) -> None:
+        """Release the locks of a user whom no node's configuration has any longer. Everything else stays."""
+        if not await self._context.users.is_stored(name):
+            await self._release_locks(name)
 
-        :param names: the users, or ``None`` for those whose record this node created and no longer accepts.
-        """
-        context = self._context
-        try:
-            if names is None:
-                names = [
-                    stored.name
-                    async for stored in USERS.read_all(context.metadata)
-                    if stored.value.configured_on == context.settings.instance_id
-                    and context.users.configured(stored.name) is None
-                ]
-                for name in names:
-                    await self._revoke_links(name)
-            for name in names:
-                stored = await self._read(name)
-                if stored is None or stored.value.configured_on is not None:
-                    await self._delete(name, lambda user: user.configured_on is not None)
-                    await self._release_locks(name)
-                    await UnfinishedMultipart(context).remove_of_user(name)
-        except CallFSError as error:
-            _log.warn(
-                "the stored keys of users who were removed from the configuration could not be deleted: {reason}. "
-                "They do not work, but will again if the same name is added back",
-                event="accounts_not_removed",
-                reason=error.message,
-            )
+    async def forget_configured(self, name: str) -> None:
+        """Delete the record, keys, links, locks and uploads of a user who has left the configuration."""
+        # The name may only have hidden a stored user.
+        if not await self._context.users.is_stored(name):
+            await self._revoke_links(name)
+            await self._release_locks(name)
+            await UnfinishedMultipart(self._context).remove_of_user(name)
+            await self._delete(name, lambda user: user.configured_on is not None)
 
     async def _read(self, name: str) -> Stored[User] | None:
         return await USERS.read(self._context.metadata, name) if is_name(name) else None

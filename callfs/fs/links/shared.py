@@ -1,6 +1,6 @@
 """Links with custom terms: a use limit, a password, or a directory to download or upload into."""
 
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
 from itertools import batched
 
@@ -8,7 +8,7 @@ import msgspec
 from twisted.logger import Logger
 
 from callfs import paths
-from callfs.errors import CallFSError, LinkNotFound, LinkUsed, PermissionDenied
+from callfs.errors import LinkNotFound, LinkUsed, PermissionDenied
 from callfs.fs.context import FileContext
 from callfs.fs.history_items import ItemReader
 from callfs.fs.history_shortlist import Shortlists
@@ -38,7 +38,6 @@ from callfs.model import (
     Principal,
 )
 from callfs.permissions import Access
-from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.fair_queue import FairQueue
 from callfs.runtime.in_flight import map_in_order
 from callfs.runtime.ipc import Procedure
@@ -333,24 +332,6 @@ class SharedLinks:
                 await self.revoke(Principal(user), link_id(link))
 
         await map_in_order(self.stored(user), revoke)
-
-    @returns_deferred
-    async def revoke_all(self, users: Iterable[str]) -> None:
-        """Revoke every link of these users, who were removed from the configuration. A failure is only logged."""
-        for user in users:
-            try:
-                # The name may only have hidden a stored user, whose links stay.
-                record = await self._context.users.record(user)
-                if record is None or record.configured_on is not None:
-                    await self.revoke_of(user)
-            except CallFSError as error:
-                _log.warn(
-                    "the links of the removed user {user} could not be revoked: {reason}. They do not work, but "
-                    "will again if the user is added back before they expire",
-                    event="links_not_revoked",
-                    user=user,
-                    reason=error.message,
-                )
 
     async def revoke(self, principal: Principal, link_id: str) -> None:
         """

@@ -17,6 +17,7 @@ from callfs.fs.webhooks.records import HOOKS
 from callfs.metadata.accounts import GROUPS, IDENTITIES, KEYS, REMOVED_USERS, USERS, Group, Key, User, is_oidc_group
 from callfs.metadata.buckets.settings import BUCKET_SETTINGS
 from callfs.metadata.buckets.versioning import NULL_POSITIONS, VERSIONS, add_version
+from callfs.metadata.configured_users import CONFIGURED_USERS
 from callfs.metadata.export.reader import record_problem
 from callfs.metadata.export_format import LinkRecord, TableRecord
 from callfs.metadata.records import RecordKind, key_problem
@@ -27,9 +28,18 @@ from callfs.offline.salvage.remains import Remains
 from callfs.offline.salvage.tree import SalvagedTree
 
 _INVALID = (ValueError, msgspec.DecodeError)
-_KINDS: tuple[RecordKind[Any], ...] = (USERS, KEYS, GROUPS, IDENTITIES, REMOVED_USERS, VERSIONS, HOOKS)
+_KINDS: tuple[RecordKind[Any], ...] = (
+    USERS,
+    KEYS,
+    GROUPS,
+    IDENTITIES,
+    REMOVED_USERS,
+    CONFIGURED_USERS,
+    VERSIONS,
+    HOOKS,
+)
 _LOCKS = ("lock/", "locks-of/")
-_HARMLESS = (GROUPS.prefix, REMOVED_USERS.prefix)
+_HARMLESS = (GROUPS.prefix, REMOVED_USERS.prefix, CONFIGURED_USERS.prefix)
 """The kinds that give no access and delete nothing, even if they are outdated."""
 
 

@@ -391,7 +391,7 @@ class TestCreatorPermissions(TransferCase):
     async def test_a_new_user_with_the_same_id_inherits_no_links(self):
         token, other = await self.token(), await self.token(principal=BOB)
         self.filesystem.replace_users([BOB], clean_up=True)
-        await self.filesystem.wait_for_background_tasks()
+        await self.filesystem.accounts.forget_configured("alice")
         self.filesystem.replace_users([ALICE, BOB], clean_up=True)
         assert [(await self.fetch(each)).status for each in (token, other)] == [404, 200]
 

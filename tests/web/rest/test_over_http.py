@@ -87,7 +87,7 @@ class HttpCase(EngineCase):
     async def setUp(self) -> None:  # type: ignore[override]
         await super().setUp()
         self.counted = Metrics()
-        keys = ApiKeys(b"p" * 32, {"alice": [KEY], "carol": [ADMIN_KEY]}, (), ["carol"], [SECRET])
+        keys = ApiKeys(b"p" * 32, {"alice": [KEY], "carol": [ADMIN_KEY]}, ["carol"], [SECRET])
         limits = LinkLimits(RateLimiter(100, 1), RateLimiter(10, 5), RateLimiter, self.clock.seconds, self.counted)
         resources: list[object] = [
             FileResource(self.filesystem, 1 << 24),
