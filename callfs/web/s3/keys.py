@@ -81,8 +81,17 @@ def check_new_bucket_name(name: str) -> None:
         raise S3Error("InvalidBucketName", f"a new bucket's name needs {NEW_BUCKET_RULE}", BucketName=name)
 
 
+def refuse_parent_segment(key: str) -> None:
+    """Refuse a key that has a ``..`` segment."""
+    try:
+        paths.refuse_parent_segment(key)
+    except InvalidPath as error:
+        raise S3Error("InvalidArgument", f"the key is not a valid path: {error.message}") from None
+
+
 def path_of(bucket: str, key: str) -> str | None:
     """Return the path of a key, or ``None`` if it cannot exist. The key ``d/`` has the path of the directory."""
+    refuse_parent_segment(key)
     try:
         return _path(bucket, key)
     except InvalidPath:

@@ -22,6 +22,7 @@ from callfs.web.s3.acl import owner_element
 from callfs.web.s3.attributes import last_modified, object_headers
 from callfs.web.s3.checksums import checksum_of
 from callfs.web.s3.errors import invalid_argument
+from callfs.web.s3.keys import refuse_parent_segment
 from callfs.web.s3.operations import BUCKET, Operations
 from callfs.web.s3.request import S3Request
 from callfs.web.s3.xml import Xml, element, escape, timestamp, xml_response
@@ -42,8 +43,10 @@ _cached_owner = lru_cache(256)(owner_element)
 
 def key_range(request: S3Request, marker: str, limit_name: str = "max-keys") -> KeyRange:
     """Return the range that a listing request asks for."""
+    prefix = request.query.get("prefix", "")
+    refuse_parent_segment(prefix.rpartition("/")[0])  # the last part may be the start of a longer name
     return KeyRange(
-        prefix=request.query.get("prefix", ""),
+        prefix=prefix,
         delimiter=request.query.get("delimiter", ""),
         marker=marker,
         limit=min(request.number(limit_name, MAX_PAGE_SIZE), MAX_PAGE_SIZE),

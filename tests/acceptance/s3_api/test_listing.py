@@ -30,7 +30,7 @@ def test_pages(s3, filled, operation):
     assert listed(Delimiter="/") == ["a b+c%.txt", "a-b", "a/", "a0", "d/", "e/", "\u00e9/"]
     assert listed(Delimiter="/", Prefix="d/") == ["d/", "d/<&>"]
     assert listed(Delimiter="b", Prefix="a") == ["a b", "a-b", "a/1", "a/2/x", "a0"]
-    assert listed(Prefix="a//") == listed(Prefix="../") == listed(Prefix="a0/") == []
+    assert listed(Prefix="a//") == listed(Prefix="..") == listed(Prefix="a0/") == []
 
 
 def test_the_elements_of_a_page(s3, filled):

@@ -65,13 +65,19 @@ def test_unusual_headers_are_kept(raw, bucket):
     assert "sandbox" in got["Content-Security-Policy"]
 
 
-@pytest.mark.parametrize("key", ["a//b", "/", "a/./b", "../other/x", "a/..", "a%5Cb", "a%00b", "x" * 256, "a//"])
+@pytest.mark.parametrize("key", ["a//b", "/", "a/./b", "a%5Cb", "a%00b", "x" * 256, "a//"])
 def test_keys_that_are_not_paths(s3, raw, bucket, key):
-    key = key.replace("..", "%2E%2E") if key.startswith("..") else key
     assert error_of(raw("PUT", f"/{bucket}/{key}", b"")) == (400, "InvalidArgument")
     assert error_of(raw("GET", f"/{bucket}/{key}")) == (404, "NoSuchKey")
     assert raw("DELETE", f"/{bucket}/{key}").status == 204
     assert keys_in(s3, bucket) == []
+
+
+@pytest.mark.parametrize("key", ["%2E%2E/other/x", "a/..", "a/..%2Fb"])
+def test_a_parent_segment_is_refused(raw, bucket, key):
+    for method in ("PUT", "GET", "DELETE"):
+        assert error_of(raw(method, f"/{bucket}/{key}", b"")) == (400, "InvalidArgument")
+    assert error_of(raw("GET", f"/{bucket}?prefix=a%2F..%2F")) == (400, "InvalidArgument")
 
 
 def test_a_copy_source_cannot_leave_its_bucket(s3, raw, bucket):
