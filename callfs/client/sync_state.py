@@ -1,6 +1,6 @@
 """The progress that ``callfs sync`` saves on its target: the value, and the client's methods."""
 
-from dataclasses import asdict, dataclass, fields, replace
+from dataclasses import asdict, dataclass, field, fields, replace
 
 from callfs.client.arguments import ServerPath
 from callfs.client.base import BaseClient, json_request, path_target
@@ -23,6 +23,7 @@ class SyncState:
     :ivar lag_seconds: the time since the directory had all changes of the source, or ``None`` if it is unknown.
     :ivar problem: why the sync is behind, if it is.
     :ivar needs_action: whether the problem is more than an outage.
+    :ivar excludes: the patterns of the entries that the sync leaves out. Other users get an empty list.
     """
 
     session: str
@@ -34,6 +35,7 @@ class SyncState:
     lag_seconds: float | None = None
     problem: str = ""
     needs_action: bool = False
+    excludes: list[str] = field(default_factory=list)
 
 
 class SyncMethods(BaseClient):
@@ -42,7 +44,7 @@ class SyncMethods(BaseClient):
     def sync_state(self, path: ServerPath) -> SyncState | None:
         """Return the state of the sync into a directory, if there is one."""
         state = self._json(Request(method="GET", target=path_target(path, route=_SYNC), repeatable=True))["state"]
-        return state and SyncState(**{field.name: state[field.name] for field in fields(SyncState)})
+        return state and SyncState(**{each.name: state[each.name] for each in fields(SyncState)})
 
     def save_sync_state(self, path: ServerPath, state: SyncState, *, take_over: bool = False) -> None:
         """

@@ -34,6 +34,7 @@ class SyncReport(Struct, frozen=True, kw_only=True):
     lag_seconds: float | None
     problem: str
     needs_action: bool
+    excludes: list[str] = []
 
 
 class SyncTargets:
@@ -59,6 +60,7 @@ class SyncTargets:
             lag_seconds=lag,
             problem=target.problem if is_own else "",
             needs_action=target.needs_action,
+            excludes=target.excludes if is_own else [],
         )
 
     async def save(self, principal: Principal, path: str, report: SyncReport, take_over: bool) -> None:
@@ -93,6 +95,7 @@ class SyncTargets:
             current_at=current_at if report.lag_seconds is None else now - microseconds(report.lag_seconds),
             problem=report.problem,
             needs_action=report.needs_action,
+            excludes=report.excludes,
         )
         await self._write(
             SYNC_TARGETS.create(access.inode.id, target) if stored is None else stored.replace(target)

@@ -19,6 +19,7 @@ class SyncTarget(msgspec.Struct, frozen=True, kw_only=True):
     :param current_at: when the directory last had all changes of its source, or ``None`` if it never had.
     :param problem: why the sync is behind, if it is.
     :param needs_action: whether the problem is more than an outage.
+    :param excludes: the patterns that later runs must apply too. They can contain names.
     """
 
     user: str
@@ -34,6 +35,7 @@ class SyncTarget(msgspec.Struct, frozen=True, kw_only=True):
     current_at: int | None
     problem: str
     needs_action: bool
+    excludes: list[str] = []
 
 
 SYNC_TARGETS = RecordKind("sync", SyncTarget)

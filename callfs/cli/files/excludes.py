@@ -2,7 +2,8 @@
 
 import re
 import unicodedata
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
 
 from callfs.cli.files.failures import UsageFailure
 from callfs.cli.files.trees import Item, Kind, lineage, parent
@@ -59,6 +60,32 @@ class Excludes:
                 return True
             item = Item(parent(item.path), Kind.DIRECTORY)
         return False
+
+
+@dataclass(frozen=True)
+class ExcludeOptions:
+    """
+    The options that change the patterns which a sync keeps in its state.
+
+    :param added: the values of ``--exclude``.
+    :param dropped: the values of ``--drop-exclude``.
+    :raises UsageFailure: a pattern is in both.
+    """
+
+    added: tuple[str, ...] = ()
+    dropped: tuple[str, ...] = ()
+
+    def __post_init__(self) -> None:
+        if both := [each for each in self.dropped if each in self.added]:
+            raise UsageFailure(f"'{both[0]}' is given to both --exclude and --drop-exclude; remove one of them")
+
+    def applied_to(self, saved: Sequence[str], note: Callable[[str], object]) -> tuple[str, ...]:
+        """Return the patterns of this run and of later ones. A dropped pattern that is unknown is noted."""
+        for pattern in self.dropped:
+            if pattern not in saved:
+                known = ", ".join(f"'{each}'" for each in saved) or "none"
+                note(f"warning: the sync has no pattern '{pattern}' to drop; it has {known}")
+        return tuple(each for each in dict.fromkeys((*saved, *self.added)) if each not in self.dropped)
 
 
 def _matches(expressions: list[re.Pattern[str]], item: Item) -> bool:

@@ -8,7 +8,7 @@ import click
 
 from callfs.cli.files.common import jobs_option, json_option, print_json, printable
 from callfs.cli.files.copiers import Uploader
-from callfs.cli.files.excludes import Excludes
+from callfs.cli.files.excludes import ExcludeOptions, Excludes
 from callfs.cli.files.failures import FAILURE_STATUS, STATUS_HELP, Failures, UsageFailure, report_failures
 from callfs.cli.files.home_hint import suggest_home_if_denied
 from callfs.cli.files.local_arguments import local_argument
@@ -22,7 +22,7 @@ from callfs.cli.files.trees import Item, Tree
 from callfs.cli.files.undo import rollback_hint
 from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.output import count_text, size_text
-from callfs.cli.syncing.start import SourceCheck, start_watching
+from callfs.cli.syncing.start import SourceCheck, start_watching, with_saved_excludes
 from callfs.cli.syncing.state import store_of
 from callfs.cli.syncing.task import Task
 from callfs.runtime.disk_check import forget_disk, require_disk
@@ -63,7 +63,15 @@ from callfs.runtime.portable import WINDOWS
     "excludes",
     multiple=True,
     metavar="PATTERN",
-    help="Neither copy nor delete matching entries, such as '*.tmp', 'cache/' or '/top/name'. Can be repeated.",
+    help="Neither copy nor delete matching entries, such as '*.tmp', 'cache/' or '/top/name'. Can be repeated. "
+    "--two-way and --watch keep the patterns for later runs.",
+)
+@click.option(
+    "--drop-exclude",
+    "dropped",
+    multiple=True,
+    metavar="PATTERN",
+    help="With --two-way or --watch: stop excluding a pattern of an earlier run. Can be repeated.",
 )
 @click.option(
     "--share",
@@ -88,6 +96,7 @@ def sync(
     watch: bool,
     forget: bool,
     excludes: tuple[str, ...],
+    dropped: tuple[str, ...],
     share: bool,
     default_modes: bool,
     dry_run: bool,
@@ -131,6 +140,9 @@ def sync(
         source, target = (each if is_remote(each) else local_argument(each) for each in (source, target))
         if notify is not None and not (two_way and watch):
             raise UsageFailure("--notify requires --two-way and --watch")
+        if dropped and (forget or not (two_way or watch)):
+            raise UsageFailure("--drop-exclude requires --two-way or --watch, and cannot be combined with --forget")
+        patterns = ExcludeOptions(excludes, dropped)
         if two_way:
             one_way = {"--delete": delete, "--allow-empty": allow_empty, "--checksum": checksum, "--share": share}
             modes = {"--watch": watch, "--forget": forget, "--dry-run": dry_run, "--resolve": bool(resolve)}
@@ -141,7 +153,7 @@ def sync(
             request = command.Request(
                 local=source,
                 remote=parse(target),
-                excludes=excludes,
+                excludes=patterns,
                 resolve=resolve,
                 watch=watch,
                 forget=forget,
@@ -194,6 +206,7 @@ def sync(
                 _forget(task, target, failures)
                 return
             with task.naming_refusals():
+                task = with_saved_excludes(task, patterns, failures)
                 if watch:
                     start_watching(task, failures).run()
                 totals = _run_once(task, failures)

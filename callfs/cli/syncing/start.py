@@ -4,6 +4,7 @@ import os
 from contextlib import suppress
 from dataclasses import replace
 
+from callfs.cli.files.excludes import ExcludeOptions, Excludes
 from callfs.cli.files.failures import Failures, UsageFailure
 from callfs.cli.files.remote_paths import RemotePath, canonical
 from callfs.cli.files.selection import Selection
@@ -57,6 +58,15 @@ class SourceCheck:
                 self._store.save(self._start, take_over=True)
 
 
+def with_saved_excludes(task: Task, patterns: ExcludeOptions, failures: Failures) -> Task:
+    """Return a task that also has the patterns with which its target follows a source, if it does."""
+    saved = None
+    with suppress(PermissionError):  # the run itself reports a refused key, and one that only appends has no state
+        saved = store_of(task).load()
+    excludes = Excludes(patterns.applied_to([] if saved is None else saved.excludes, failures.note))
+    return replace(task, options=replace(task.options, excludes=excludes))
+
+
 def start_watching(task: Task, failures: Failures) -> Follower:
     """Take the target over. A sync with a saved state starts even if its source is down."""
     feed, store = _feed_of(task), store_of(task)
@@ -74,6 +84,7 @@ def start_watching(task: Task, failures: Failures) -> Follower:
             task.start(task.target_tree(), pool, Selection({"": False}))
         if pool.has_errors:
             failures.exit()
+    state = replace(state, excludes=list(task.options.excludes.patterns))
     store.save(state, take_over=True)
     if task.options.delete and (warning := _protection_warning(task)):
         failures.note(f"warning: {warning}")

@@ -8,7 +8,7 @@ import time
 from dataclasses import dataclass, replace
 from functools import partial
 
-from callfs.cli.files.excludes import Excludes
+from callfs.cli.files.excludes import ExcludeOptions, Excludes
 from callfs.cli.files.failures import Failures, UsageFailure, format_error
 from callfs.cli.files.home_hint import suggest_home_if_denied
 from callfs.cli.files.progress import ProgressMeter
@@ -37,7 +37,7 @@ class Request:
 
     local: str
     remote: RemotePath
-    excludes: tuple[str, ...]
+    excludes: ExcludeOptions
     resolve: str | None
     watch: bool
     forget: bool
@@ -60,7 +60,8 @@ class Request:
 
     def commands(self) -> Commands:
         """Return the commands for advice. That of a single pass has the options that decide what is synced."""
-        options = [f"--exclude={pattern}" for pattern in self.excludes] + ["--default-modes"] * self.default_modes
+        options = [f"--exclude={pattern}" for pattern in self.excludes.added]
+        options += ["--default-modes"] * self.default_modes
         local = shlex.quote(os.path.abspath(self.local))
         sync = f"callfs sync --two-way {local} {self.remote_word} {shlex.join(options)}".strip()
         return Commands(sync, f"callfs rollback {self.remote_word}")
@@ -76,8 +77,9 @@ def run(request: Request, failures: Failures) -> None:
     notifier = None if request.notify is None else Notifier(request.notify, request.local)
     running = asking_sync(request.local) if request.resolve else None
     if running is not None:  # an answer must not sync what the question has left out
-        excludes = tuple(dict.fromkeys((*running.excludes, *request.excludes)))
-        request = replace(request, excludes=excludes, default_modes=request.default_modes or running.default_modes)
+        if set(request.excludes.applied_to(running.excludes, failures.note)) != set(running.excludes):
+            raise UsageFailure("the running sync would keep its patterns; stop it before you change them")
+        request = replace(request, default_modes=request.default_modes or running.default_modes)
     lists_all = request.verbose or request.dry_run
     output = Output(failures, request.remote, request.commands(), lists_all=lists_all, as_json=request.as_json)
     try:
@@ -92,12 +94,13 @@ def run(request: Request, failures: Failures) -> None:
 
 
 def _sync(request: Request, output: Output, notifier: Notifier | None, *, is_answer: bool) -> None:
-    excludes = Excludes(request.excludes)
     servers = Servers()
     server = Server(servers.client(request.remote), canonical(request.remote.path))
     directory = SyncDirectory(
         request.local, starts_anew=request.resolution in (Resolution.MERGE, Resolution.SERVER)
     )
+    excludes = Excludes(request.excludes.applied_to(directory.saved_excludes(), output.failures.note))
+    directory.excludes = excludes.patterns
     uses_modes = not request.default_modes
     context_for = partial(
         Context,
@@ -131,7 +134,7 @@ def _sync(request: Request, output: Output, notifier: Notifier | None, *, is_ans
         context = context_for(disk=disk)
         status = Status(
             remote=request.remote_word,
-            excludes=list(request.excludes),
+            excludes=list(excludes.patterns),
             default_modes=request.default_modes,
             asks=context.asks,
         )

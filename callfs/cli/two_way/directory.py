@@ -1,6 +1,7 @@
 """Opens a local directory for a sync: its lock, its state, and the checks that it is the expected one."""
 
 import hashlib
+import json
 import os
 import sys
 import time
@@ -31,6 +32,7 @@ class SyncDirectory:
 
     :param starts_anew: whether the user has accepted that the state may not describe the files.
     :ivar is_new: whether it has no state yet.
+    :ivar excludes: the patterns that :meth:`state` saves for later runs.
     :raises callfs.cli.two_way.halts.Halt: the directory may be unmounted.
     """
 
@@ -43,9 +45,17 @@ class SyncDirectory:
         self._starts_anew = starts_anew
         self._database = os.path.join(root, DATABASE)
         self.is_new = not exists(self._database)
+        self.excludes: tuple[str, ...] = ()
         require_disk(root)
         if self.is_new and not starts_anew and exists(_note_of(root)):
             raise halts.state_missing(root)
+
+    def saved_excludes(self) -> list[str]:
+        """Return the patterns of the last run."""
+        if self.is_new:
+            return []
+        with closing(Database(self._database, is_read_only=True)) as store:
+            return list(json.loads(dict(store.load("settings")).get("excludes", "[]")))
 
     @contextmanager
     def opened(self, *, uses_modes: bool) -> Iterator[Disk]:
@@ -100,9 +110,11 @@ class SyncDirectory:
             state.settings.put("identity", identity)
             if birth:
                 state.settings.put("birth", birth)
+            state.settings.put("excludes", json.dumps(self.excludes) if self.excludes else None)
             if not is_read_only:
-                if is_first:
+                if is_first or "excludes" in state.settings.changed:
                     state.commit()
+                if is_first:
                     disk.note(DATABASE)
                     disk.flush()
                 self._leave_note()

@@ -125,7 +125,7 @@ class State:
 
     :param flush: makes the local changes durable that the base is about to describe.
     :ivar settings: by name: ``root``, ``identity``, ``birth``, ``url``, ``user``, ``cursor``, ``server_time``,
-        and those of :mod:`callfs.cli.two_way.brake`.
+        ``excludes`` as JSON, and those of :mod:`callfs.cli.two_way.brake`.
     :ivar local: the result of the last scan, which saves hashing.
     :ivar remote: the server's tree as of the cursor, except at ``stale`` paths.
     :ivar stale: the paths that the feed has named since they were fetched, and whether that includes descendants.

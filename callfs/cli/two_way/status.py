@@ -2,6 +2,7 @@
 
 import json
 import os
+import shlex
 import time
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, fields
@@ -104,6 +105,7 @@ def show_status(root: str, *, as_json: bool) -> bool:
             waiting=status.waiting,
             errors=[each | {"since": _utc(each["since"])} for each in status.errors],
             error_count=status.error_count,
+            excludes=status.excludes,
         )
     else:
         for line in _lines(status, is_running=is_running, is_syncing=is_syncing, is_well=is_well):
@@ -118,6 +120,8 @@ def _lines(status: Status, *, is_running: bool, is_syncing: bool, is_well: bool)
         lines.append("Both sides are not known to have agreed yet.")
     else:
         lines.append(f"Both sides last agreed at {_local(status.agreed_at)}.")
+    if status.excludes:
+        lines.append(f"Excluded: {shlex.join(status.excludes)}")
     if status.transfers:
         lines.append(f"Waiting: {count_text(status.transfers, 'large transfer')}")
     elif is_syncing and not status.errors:

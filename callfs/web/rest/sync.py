@@ -30,6 +30,7 @@ class SyncState(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     :param lag_seconds: the time since the directory had all changes of the source, or null if it is unknown.
     :param problem: why the sync is behind, if it is. Other users get an empty string.
     :param needs_action: whether the problem is more than an outage.
+    :param excludes: the patterns of the entries that the sync leaves out. Other users get an empty list.
     """
 
     session: _Id
@@ -41,6 +42,7 @@ class SyncState(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     lag_seconds: Annotated[float, Meta(ge=0, le=1e9)] | None = None
     problem: _Text = ""
     needs_action: bool = False
+    excludes: Annotated[list[_Text], Meta(max_length=1000)] = []
 
 
 class SyncUpdate(JsonBody, frozen=True):

@@ -301,6 +301,18 @@ def test_excluded_entries_are_left_alone_on_both_sides(files, site):
     assert set(remote_snapshot(files, site.copy)) == {"own.tmp", "x", "b", "b/1", "b/skip", "b/skip/2"}
 
 
+@pytest.mark.parametrize("is_local", [False, True])
+def test_a_target_keeps_its_patterns(run, files, site, tmp_path, is_local):
+    site.write("secret")
+    target = str(tmp_path / "copy") if is_local else site.pair[1]
+    site.follow(target, excludes=["secret"]).close()
+    site.write("new")
+    run("sync", "--delete", site.pair[0], target)
+    copied = local_snapshot(tmp_path / "copy") if is_local else remote_snapshot(files, site.copy)
+    assert set(copied) == {"keep", "new"}
+    assert "requires --two-way or --watch" in run("sync", "--drop-exclude", "secret", *site.pair, status=2).stderr
+
+
 def test_a_move_leaves_excluded_entries_of_the_target_in_place(files, site):
     site.write("a/1")
     files.write(f"{site.copy}/a/cache/own", b"")

@@ -150,7 +150,22 @@ def test_ending_an_exclusion_deletes_nothing(laptop, remote):
     remote.client.remove(remote / "b.tmp")
     shutil.rmtree(laptop / "cache")
     assert laptop.sync("--exclude", "*.tmp", "--exclude", "cache/").stdout == IDLE
+    laptop.sync("--drop-exclude", "*.tmp", "--drop-exclude", "cache/")
     assert laptop.agree().keys() == {"a.tmp", "b.tmp", "cache", "cache/file", "kept"}
+
+
+def test_later_runs_keep_the_patterns(laptop, remote):
+    laptop.create("gifts/list", "draft", "shared")
+    laptop.sync("--exclude", "/gifts/")
+    assert "gifts" in laptop.sync("--drop-exclude", "/gifts/", "--dry-run").stdout
+    laptop.create("new.tmp")
+    laptop.sync("--exclude", "*.tmp")
+    assert "it has '/gifts/', '*.tmp'" in laptop.sync("--drop-exclude", "gifts").stderr
+    laptop.sync()
+    assert set(remote.names()) == {"draft", "shared"}
+    laptop.sync("--drop-exclude", "/gifts/")
+    laptop.sync()
+    assert set(remote.names()) == {"draft", "shared", "gifts", "gifts/list"}
 
 
 def test_json_has_one_object_for_each_operation(laptop, remote):
