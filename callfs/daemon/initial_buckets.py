@@ -30,7 +30,7 @@ async def create_buckets(config: Config, filesystem: Filesystem) -> None:
         except FileNotFound:
             with suppress(FileAlreadyExists):  # by a file, or by another node that is starting
                 # One command, because a bucket that a crash had left private would never be published.
-                await filesystem.buckets.create(owner, path, is_public)
+                await filesystem.buckets.create(owner, path, is_public, ignores_acls=not is_public)
             try:
                 bucket = await filesystem.buckets.find(owner, path)
             except FileNotFound:

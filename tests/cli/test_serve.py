@@ -150,6 +150,17 @@ def test_existing_buckets_are_not_changed(node):
     assert [re.search(r"bucket (\w+) .*stays private", each)[1] for each in warnings(node)] == ["assets", "uploads"]
 
 
+def test_a_declared_bucket_ignores_public_acls(node):
+    node.start()
+    app = RawS3(node, "app")
+    assert app("PUT", "/existing").status == 200
+    node.repeat("--bucket", "declared", "--bucket", "existing")
+    app = RawS3(node, "app")
+    for name, status in (("declared", 403), ("existing", 200)):
+        assert app("PUT", f"/{name}/scan", b"scan", {"x-amz-acl": "public-read"}).status == 200
+        assert RawS3(node, None)("GET", f"/{name}/scan").status == status
+
+
 def test_names_that_were_taken(node):
     node.start()
     mallory = Client(node.address, node.command("user", "add", "mallory", "--unrestricted").stdout.strip())

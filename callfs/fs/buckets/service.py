@@ -125,11 +125,18 @@ class Buckets:
                 if await shared.get(inode.path) is not None:
                     yield inode
 
-    async def create(self, principal: Principal, path: str, is_public: bool = False) -> bool:
+    async def create(
+        self, principal: Principal, path: str, is_public: bool = False, ignores_acls: bool = False
+    ) -> bool:
         """Create a bucket, and return whether it is new. Raises the error of :meth:`has_share_in`."""
         context = self._context
         command = CreateBucket(
-            at=context.now(), principal=principal, path=path, inode_id=context.new_inode_id(), is_public=is_public
+            at=context.now(),
+            principal=principal,
+            path=path,
+            inode_id=context.new_inode_id(),
+            is_public=is_public,
+            ignores_acls=ignores_acls,
         )
         try:
             await context.metadata.apply(command)

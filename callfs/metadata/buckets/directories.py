@@ -9,6 +9,7 @@ class CreateBucket(Command[Inode], omit_defaults=True, frozen=True, kw_only=True
     Create a closed top-level directory with a ``manage`` grant for the principal.
 
     :param is_public: whether it gets a policy that lets anyone download its objects, but not list them.
+    :param ignores_acls: whether a bucket that is not public starts with ``IgnorePublicAcls``.
     :raises callfs.errors.FileAlreadyExists: the path exists.
     :raises callfs.errors.BadRequest: the principal has too many grants.
     :raises callfs.errors.PermissionDenied: the bucket is to be public, and the principal is not an administrator.
@@ -18,6 +19,7 @@ class CreateBucket(Command[Inode], omit_defaults=True, frozen=True, kw_only=True
     path: str
     inode_id: str
     is_public: bool = False
+    ignores_acls: bool = False
 
     needs_space = True
 

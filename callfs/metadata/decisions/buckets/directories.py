@@ -51,10 +51,11 @@ from callfs.metadata.system_attributes import (
 )
 from callfs.model import NO_PRECONDITIONS, Inode, Level
 from callfs.permissions import OTHERS_MAY_READ, Access
-from callfs.publishing import PUBLISHED_ATTRIBUTE, Publication, PublicPolicy
+from callfs.publishing import PUBLISHED_ATTRIBUTE, AccessBlock, Publication, PublicPolicy
 
 _CLOSED_MODE = 0o700
 _DOWNLOADS = Publication(policy=PublicPolicy(downloads=("*",)))
+_IGNORED_ACLS = Publication(block=AccessBlock(ignore_public_acls=True))
 
 
 def create_bucket(command: CreateBucket, facts: Facts) -> Decision:
@@ -75,6 +76,8 @@ def create_bucket(command: CreateBucket, facts: Facts) -> Decision:
         if not principal.is_admin:
             raise PermissionDenied("only administrators may create a public bucket")
         access, headers = replace(access, others_may_create=False), {PUBLISHED_ATTRIBUTE: _DOWNLOADS.encode() or ""}
+    elif command.ignores_acls:
+        headers[PUBLISHED_ATTRIBUTE] = _IGNORED_ACLS.encode() or ""
     headers[ACCESS_ATTRIBUTE] = encode_settings(access) or ""
     decision = _with_headers(create_directory(creation, facts), headers)
     if not principal.is_admin and is_at_limit(subject, facts):
