@@ -1,6 +1,7 @@
 """Grants: the subjects and levels that a directory stores in its ``:access`` attribute."""
 
 import re
+from collections.abc import Sequence
 from functools import lru_cache
 
 import msgspec
@@ -28,10 +29,13 @@ class DirectoryAccess(msgspec.Struct, frozen=True, omit_defaults=True):
     :param grants: the level of each subject: ``user:NAME``, ``group:NAME`` or ``anyone``.
     :param others_may_create: whether users who can read a directory without a grant may also create entries in it.
         ``None`` inherits the value, which is true at the root.
+    :param granted_at: when each subject got its grant. A change of the level keeps that time. A grant without a
+        time reaches the whole past.
     """
 
     grants: dict[str, Level] = {}
     others_may_create: bool | None = None
+    granted_at: dict[str, int] = {}
 
     def level_of(self, principal: Principal) -> Level:
         """Return the highest level that these grants give to a principal."""
@@ -40,6 +44,17 @@ class DirectoryAccess(msgspec.Struct, frozen=True, omit_defaults=True):
             if subject in grants and grants[subject] > level:
                 level = grants[subject]
         return level
+
+    def received_at(self, principal: Principal) -> dict[str, int]:
+        """Return when a principal got each of its grants that has a time. A group's counts from joining it."""
+        if not self.granted_at:
+            return {}
+        joined_at = {GROUP + group: at for group, at in principal.joined_at}
+        return {
+            subject: max(self.granted_at[subject], joined_at.get(subject, 0))
+            for subject in subjects_of(principal)
+            if subject in self.granted_at
+        }
 
 
 NO_SETTINGS = DirectoryAccess()
@@ -54,6 +69,8 @@ def settings_of(inode: Inode) -> DirectoryAccess:
 
 def encode_settings(settings: DirectoryAccess) -> str | None:
     """Return the text of the attribute, or ``None`` if the directory needs none."""
+    granted_at = {subject: at for subject, at in settings.granted_at.items() if subject in settings.grants}
+    settings = msgspec.structs.replace(settings, granted_at=granted_at)
     return None if settings == NO_SETTINGS else msgspec.json.encode(settings, order="sorted").decode()
 
 
@@ -68,6 +85,23 @@ def without_grant(inode: Inode, subject: str) -> Inode:
     if (text := encode_settings(msgspec.structs.replace(settings, grants=grants))) is not None:
         headers[ACCESS_ATTRIBUTE] = text
     return msgspec.structs.replace(inode, headers=headers or None)
+
+
+def without_later_grants(
+    principal: Principal, chain: Sequence[Inode], at: int, *, keeps_manage: bool = True
+) -> Sequence[Inode]:
+    """
+    Return some inodes without the grants that a principal received after a time, or ``chain`` itself if none.
+
+    :param keeps_manage: whether grants of ``manage`` stay, because they reach the whole history.
+    """
+    result = chain
+    for index, inode in enumerate(chain):
+        settings = settings_of(inode)
+        for subject, received_at in settings.received_at(principal).items():
+            if received_at > at and not (keeps_manage and settings.grants[subject] is Level.MANAGE):
+                result = (*result[:index], without_grant(result[index], subject), *result[index + 1 :])
+    return result
 
 
 def subjects_of(principal: Principal) -> list[str]:

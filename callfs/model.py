@@ -293,6 +293,7 @@ class Principal(msgspec.Struct, frozen=True, omit_defaults=True):
     :param is_admin: whether all operations are allowed. It is false for an administrator's limited key.
     :param is_limited_admin: whether an administrator uses a limited key, which reaches all entries in its limits.
     :param is_restricted: whether only grants give the user access.
+    :param joined_at: each of ``groups`` with the time at which the user joined it.
     :param key_id: the stored key or session that was used, or ``None`` for a key in the configuration.
     :param level: the highest level that the key allows.
     :param scope: the path to which the key is limited.
@@ -313,6 +314,7 @@ class Principal(msgspec.Struct, frozen=True, omit_defaults=True):
     token: TokenLimits | None = None
     via: Literal["link", "job"] | None = None
     is_undoing: bool = False
+    joined_at: tuple[tuple[str, int], ...] = ()
 
     @property
     def is_limited(self) -> bool:
@@ -434,6 +436,7 @@ class LinkTerms(msgspec.Struct, frozen=True, omit_defaults=True):
         ``None`` for other creators, and while a background job has yet to record it.
     :param salt: the value from which the secret derives the token, if that can be derived.
     :param omits_private: whether a directory link also omits its creator's private entries.
+    :param as_of: see :attr:`Link.as_of`. It is set only if another node's clock was ahead at the link's creation.
     """
 
     kind: LinkKind = LinkKind.FILE
@@ -450,6 +453,7 @@ class LinkTerms(msgspec.Struct, frozen=True, omit_defaults=True):
     closed: Closed | None = None
     salt: bytes | None = None
     omits_private: bool = False
+    as_of: int | None = None
 
     @property
     def is_plain(self) -> bool:
@@ -482,6 +486,11 @@ class Link(msgspec.Struct, frozen=True, kw_only=True):
     def terms(self) -> LinkTerms:
         """The link's terms, including the claims of its in-flight transfers."""
         return DEFAULT_LINK_TERMS if isinstance(self.more, msgspec.UnsetType) else self.more
+
+    @property
+    def as_of(self) -> int:
+        """The time after which a new grant does not serve the link, and a new private directory stops it."""
+        return self.terms.as_of or self.created_at
 
     def with_terms(self, terms: LinkTerms) -> Link:
         """Return a copy of this link with the given terms."""

@@ -174,6 +174,14 @@ class Access(msgspec.Struct, frozen=True):
         return PermissionDenied(default)
 
 
+def deepest_managed(principal: Principal, chain: Sequence[Inode]) -> Inode | None:
+    """Return the last inode of a chain on which the principal has ``manage``. They control all links into it."""
+    for length in range(len(chain), 0, -1):
+        if Access.along(principal, chain[:length]).level_at(chain[length - 1].path) >= Level.MANAGE:
+            return chain[length - 1]
+    return None
+
+
 def is_in_scope(principal: Principal, path: str) -> bool:
     """Return whether a path is covered by the principal's key. No key covers a hidden path."""
     return not paths.is_hidden(path) if principal.scope == paths.ROOT else paths.is_within(path, principal.scope)

@@ -53,7 +53,7 @@ class LinkMethods(BaseClient):
 
     def links(self, *, all_users: bool = False, path: ServerPath = "/") -> Sequence[OwnLink]:
         """
-        Return the caller's links that are still usable, ordered by expiry time.
+        Return the caller's links, and those to and into the entries that the caller manages, ordered by expiry.
 
         :param all_users: whether to include those of all users. Only administrators can list them.
         :param path: selects the links to this path and its descendants, including deleted ones. A link whose
@@ -73,5 +73,5 @@ class LinkMethods(BaseClient):
         return str(self._json(Request(method="POST", target=f"{_LINKS}/{quote(link_id)}/address"))["url"])
 
     def unshare(self, link_id: str) -> None:
-        """Revoke a link. Administrators can revoke any user's."""
+        """Revoke one of the links that :meth:`links` returns."""
         self._execute(Request(method="DELETE", target=f"{_LINKS}/{quote(link_id)}"))

@@ -107,7 +107,7 @@ class Link:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OwnLink:
     """
-    A link that is still usable.
+    A link that has neither expired nor been used up.
 
     :ivar id: the ID used to revoke the link. It does not grant access through the link.
     :ivar path: the current path of the file or directory, or ``None`` if the caller can no longer see it.
@@ -118,6 +118,9 @@ class OwnLink:
     :ivar include_private: whether a download link to a directory shows its creator's private entries. It is
         ``None`` for other links.
     :ivar deleted_path: the path of a target that is in the trash. The link works again after a restore.
+    :ivar is_own: whether the caller created it.
+    :ivar is_suspended: whether it does not work at present, for example because its creator is disabled.
+    :ivar within: a directory above the target, if the link is another user's and the caller cannot see its target.
     """
 
     id: str
@@ -130,6 +133,9 @@ class OwnLink:
     created_by: str | None = None
     include_private: bool | None = None
     deleted_path: str | None = None
+    is_own: bool = True
+    is_suspended: bool = False
+    within: str | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -188,6 +194,9 @@ def parse_own_link(item: Mapping[str, Any]) -> OwnLink:
         created_by=item.get("created_by"),
         include_private=item.get("include_private"),
         deleted_path=item.get("deleted_path"),
+        is_own=item["own"],
+        is_suspended=item["suspended"],
+        within=item.get("within"),
     )
 
 

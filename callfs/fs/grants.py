@@ -5,6 +5,8 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Literal
 
+import msgspec
+
 from callfs import paths
 from callfs.errors import BadRequest, PermissionDenied
 from callfs.fs.access import access_to, checked, entry_points
@@ -124,16 +126,24 @@ async def change_grants(
 
 
 async def reported_principal(context: FileContext, caller: Principal, user: str | None) -> Principal:
-    """Return the principal that a report is about. A removed user stands for a restricted one of the same name."""
+    """
+    Return the principal that a report is about.
+
+    A disabled user counts as enabled. A removed user stands for a restricted one of the same name.
+    """
     if user is None or user == caller.user:
         return caller
     if (found := await context.users.resolve(user)) is not None:
         return found
+    if (record := await context.users.record(user)) is not None:
+        enabled = context.users.principal_of(user, msgspec.structs.replace(record, is_disabled=False))
+        if enabled is not None:
+            return enabled
     if is_name(user) and not await context.users.has_user(user):
         has_grants = await SHARED.read_page(context.metadata, USER + user + SEPARATOR, limit=1)
         if has_grants or await REMOVED_USERS.read(context.metadata, user) is not None:
             return Principal(user, is_restricted=True)
-    raise BadRequest(f"there is no user {user[:80]!r}, or the user is disabled")
+    raise BadRequest(f"there is no user {user[:80]!r}")
 
 
 class Grants:
@@ -214,7 +224,10 @@ class Grants:
         reported = await reported_principal(self._context, principal, user)
         found = await self._explain(principal, reported, access.whole_chain)
         if reported is not principal and await self._context.users.resolve(reported.user) is None:
-            return replace(found, reasons=["removed, so this applies to a new user of that name", *found.reasons])
+            reason = "removed, so this applies to a new user of that name"
+            if await self._context.users.has_user(reported.user):
+                reason = "disabled, so this applies only once they are enabled"
+            return replace(found, reasons=[reason, *found.reasons])
         return found
 
     async def _explain(self, caller: Principal, principal: Principal, chain: Sequence[Inode]) -> Explanation:

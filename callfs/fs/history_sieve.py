@@ -3,7 +3,9 @@
 from collections.abc import Callable, Hashable
 
 from callfs import paths
-from callfs.metadata.history.items import Kind, is_unfinished, retained_of
+from callfs.metadata.history.access import has_later_grants
+from callfs.metadata.history.items import Kind, is_unfinished, left_at, retained_of
+from callfs.metadata.history.periods import NEVER
 from callfs.metadata.history.places import Place
 from callfs.metadata.system_attributes import VERSIONING
 from callfs.model import Inode, Principal
@@ -16,31 +18,35 @@ class Sieve:
     The items that one listing need not locate.
 
     Files that were deleted from the same directory, and have the same owner and mode, differ only in their names.
-    If one of them is elsewhere or invisible, so are the others.
+    If one of them is elsewhere or invisible, so are the others. A later grant hides only those that are not newer.
 
     :param path: the path that is listed.
     :param is_wanted: a condition on an item as it is stored.
     """
 
     def __init__(self, principal: Principal, path: str, is_wanted: Callable[[Inode], bool]) -> None:
-        self._user = principal.user
+        self._principal = principal
         self._is_wanted = is_wanted
         self._named = {paths.parent(each) for each in (path, principal.scope) if each != paths.ROOT}
         """The directories in which the name of a file matters."""
-        self._unlisted: set[Hashable] = set()
+        self._unlisted: dict[Hashable, int] = {}
+        """The time up to which the items of each likeness are not listed."""
 
     def may_be_listed(self, top: Inode) -> bool:
         """Return false if an item is certain not to be listed."""
-        return self._is_wanted(top) and not (self._unlisted and _likeness(top) in self._unlisted)
+        if not self._is_wanted(top):
+            return False
+        until = self._unlisted.get(_likeness(top)) if self._unlisted else None
+        return until is None or left_at(top) > until
 
     def note_unlisted(self, top: Inode, place: Place) -> None:
         """Remember that an item is outside the path, or that the principal may not see it."""
         is_versioned = len(place.slot) > 2 and VERSIONING in (place.slot[1].headers or ())
         # The principal's own files may be stranded, which depends on each one's past.
-        if top.owner == self._user or is_versioned or len(self._unlisted) >= _MAX_REMEMBERED:
+        if top.owner == self._principal.user or is_versioned or len(self._unlisted) >= _MAX_REMEMBERED:
             return
         if (likeness := _likeness(top)) is not None and self._named.isdisjoint(map(paths.parent, place.all_paths)):
-            self._unlisted.add(likeness)
+            self._unlisted[likeness] = place.left_at if has_later_grants(self._principal, place) else NEVER
 
 
 def _likeness(top: Inode) -> Hashable | None:

@@ -227,7 +227,12 @@ class Users:
             return None
         is_admin = record.is_admin if configured is None else configured.is_admin
         return Principal(
-            user, is_admin, is_restricted=record.is_restricted, groups=record.groups, quota=record.quota
+            user,
+            is_admin,
+            is_restricted=record.is_restricted,
+            groups=record.groups,
+            quota=record.quota,
+            joined_at=tuple((group, record.joined_at.get(group, record.created_at)) for group in record.groups),
         )
 
     async def _validate(self) -> None:

@@ -569,7 +569,8 @@ class RevokeLink(Command[None], frozen=True, kw_only=True, tag="revoke_link"):
     """
     Revoke a link.
 
-    :raises callfs.errors.LinkNotFound: the link does not exist or belongs to another user.
+    :raises callfs.errors.LinkNotFound: the link does not exist, or belongs to another user and the principal
+        manages neither its target nor an ancestor.
     """
 
     principal: Principal

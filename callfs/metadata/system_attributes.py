@@ -103,6 +103,10 @@ READER_PERIODS = _declare(":reader-periods", Scope.INODE)
 """When a directory last admitted each of its readers; see :mod:`callfs.metadata.history.reader_periods`."""
 IGNORED_MODE = _declare(":ignored-mode", Scope.INODE)
 """Marks an entry whose mode was copied from a closed one, except for the bit that decides its readers."""
+CLOSED_AT = _declare(":closed-at", Scope.INODE)
+"""When a private directory was made private. The earlier links of other users into it do not work."""
+NONCURRENT_SINCE = _declare(":noncurrent-since", Scope.INODE, Trait.KEPT_IN_TRACE, Trait.REMOVED_BY_RESTORE)
+"""When an item had become a noncurrent S3 version, before that version was deleted."""
 UNFINISHED = _declare(":unfinished", Scope.INODE, Trait.RETAINED_ONLY_IN_VERSION, Trait.REMOVED_BY_RESTORE)
 """Marks an item with the content of an unfinished upload. It has the ID of the file to replace, or else its own."""
 RESUMABLE = _declare(":resumable", Scope.INODE)

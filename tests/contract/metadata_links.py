@@ -4,9 +4,10 @@ from typing import Any
 
 from callfs.errors import LinkExpired, LinkNotFound, LinkUsed, NotADirectory, ResourceLocked
 from callfs.metadata.commands import ClaimLink, RecordLinkPrivacy, RevokeLink, SettleClaim
+from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.metadata.export_format import LinkRecord, Record
 from callfs.metadata.interfaces import ANY_CREATOR
-from callfs.model import MAX_LINK_CLAIMS, Claim, Link, LinkKind, LinkTerms, Principal
+from callfs.model import MAX_LINK_CLAIMS, Claim, Level, Link, LinkKind, LinkTerms, Principal
 from tests.contract.metadata_base import StoreTests
 from tests.support.commands import HOUR
 
@@ -131,6 +132,18 @@ class LinkTermsContract(StoreTests):
             await self.apply(RevokeLink(at=self.make.tick(), principal=principal, token_hash=link.token_hash))
             assert await self.store.get_link(link.token_hash) is None
             await self.refused(self.claim(link, "a"), LinkNotFound)
+
+    async def test_a_manager_of_an_ancestor_revokes(self) -> None:
+        bob = Principal("bob", is_restricted=True)
+        link = await self.apply(self.make.issue_link((await self.apply(self.make.create("/d/e/f"))).inode))
+        for level in (Level.WRITE, Level.MANAGE):
+            await self.refused(
+                RevokeLink(at=self.make.tick(), principal=bob, token_hash=link.token_hash), LinkNotFound
+            )
+            root = Principal("root", is_admin=True)
+            await self.apply(SetAccess(at=self.make.tick(), principal=root, path="/d", grants={"user:bob": level}))
+        await self.apply(RevokeLink(at=self.make.tick(), principal=bob, token_hash=link.token_hash))
+        assert await self.store.get_link(link.token_hash) is None
 
     async def test_privacy_is_recorded_once(self) -> None:
         """A second node's later finding must not replace the first, and a revoked link must not come back."""

@@ -440,7 +440,8 @@ class TestNames(AccountCase):
             await self.refused(Conflict, self.set("alice", **{field: True}))
         await self.refused(Conflict, self.accounts.remove("alice"))
         await self.done(self.accounts.groups.add("team", ["alice"]))
-        assert await self.sign_in(ALICES_KEY) == Principal("alice", groups=("team",))
+        principal = await self.sign_in(ALICES_KEY)
+        assert principal == Principal("alice", groups=("team",), joined_at=principal.joined_at)
 
     async def test_a_stored_user_gains_nothing_from_a_configured_user_of_that_name(self):
         token = (await self.accounts.add("dora")).token

@@ -304,12 +304,13 @@ class TestWaysIn(TeamCase):
             await self.grant("/team", "user:alice", level)
             assert named((await self.history.restore(BOB, "/team/f")).reopened) == reopened
 
-    async def test_a_grantees_link_reopens_in_a_directory_that_became_private(self):
+    async def test_a_grantees_link_reopens_in_a_private_directory(self):
         await self.put("/team/a/f", principal=BOB)
-        token = await self.link("/team/a/f")
         await self.grant("/team/a", "user:alice", Level.WRITE)
-        await self.move("/team/a", "/team/p/a")
+        await self.put("/team/p/other", principal=BOB)
         await self.chmod("/team/p", 0o700)
+        token = await self.link("/team/a/f")
+        await self.move("/team/a", "/team/p/a")
         await self.remove(path := "/team/p/a/f")
         assert named((await self.history.restore(ALICE, path)).reopened) == {("link", path)}
         assert await self.target_of(token) == path

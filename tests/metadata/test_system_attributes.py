@@ -15,7 +15,7 @@ KEPT, DROPPED, COPIED = "survives an overwrite", "ends with an overwrite", "foll
 GROUPS = {
     KEPT: ":access :history :implicit :inherited :locked :quota :retained :settings :storage :stored :topology "
     ":versioning :writer :arrived :encryption :kept-since :lineage :published :resumable :sharing :unfinished "
-    ":withdrawn :moved :reader-periods :quota-of-children :ignored-mode",
+    ":withdrawn :moved :reader-periods :quota-of-children :ignored-mode :closed-at :noncurrent-since",
     DROPPED: ":restored :retention :version :public :discarded :edits :supplanted",
     COPIED: "renamed-from :checksum :etag :imported :meta: :part-checksums :parts :tag: :upload :crc",
 }
@@ -25,9 +25,9 @@ EXPECTED = {name: row for row, names in GROUPS.items() for name in names.split()
 TRAITS = {
     Trait.NEVER_RETAINED: ":locked",
     Trait.RETAINED_ONLY_IN_VERSION: ":unfinished :version :retention",
-    Trait.REMOVED_BY_RESTORE: ":retained :supplanted :discarded :unfinished :inherited",
+    Trait.REMOVED_BY_RESTORE: ":retained :supplanted :discarded :noncurrent-since :unfinished :inherited",
     Trait.NOT_ROLLED_BACK: ":locked :lineage",
-    Trait.KEPT_IN_TRACE: ":access :lineage :restored :edits :moved :supplanted",
+    Trait.KEPT_IN_TRACE: ":access :lineage :restored :edits :moved :supplanted :noncurrent-since",
     Trait.LISTED: ":version :etag :checksum",
     Trait.DESCRIBES_BYTES: ":stored :etag :checksum :parts :part-checksums :imported",
 }

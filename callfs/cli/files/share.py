@@ -55,13 +55,19 @@ _CREATION_OPTIONS = {
     default=None,
     help="Whether a directory link shows your private entries. By default, it does not.",
 )
-@click.option("--list", "listed", is_flag=True, help="List the links for PATH (default /) and everything below it.")
-@click.option("--end", is_flag=True, help="Revoke the links for PATH and everything below it.")
+@click.option(
+    "--list",
+    "listed",
+    is_flag=True,
+    help="List the links for PATH (default /) and everything below it: yours, and all where you have manage.",
+)
+@click.option("--end", is_flag=True, help="Revoke the links that --list shows for PATH.")
 @click.option(
     "--all", "all_users", is_flag=True, help="With --list or --end: include all users' links. For administrators."
 )
 @click.option("--id", "link_id", metavar="ID", help="With --list or --end: select only the link with this ID.")
-@click.option("--addresses", is_flag=True, help="With --list: also print the address of each link.")
+@click.option("--user", metavar="NAME", help="With --list or --end: select only the links that this user created.")
+@click.option("--addresses", is_flag=True, help="With --list: also print the address of each of your links.")
 @json_option
 def share(
     path: str | None,
@@ -74,6 +80,7 @@ def share(
     end: bool,
     all_users: bool,
     link_id: str | None,
+    user: str | None,
     addresses: bool,
     as_json: bool,
 ) -> None:
@@ -85,23 +92,34 @@ def share(
     """
     with report_failures("share") as failures:
         _check_options(path is not None, listed, end, link_id is not None, all_users)
+        if user is not None and not (listed or end):
+            raise UsageFailure("--user requires --list or --end")
         if addresses and (end or all_users or not listed):
             raise UsageFailure("--addresses requires --list, and cannot be combined with --end or --all")
         remote = parse("/" if path is None else path)
         client = Servers().client(remote)
         if listed or end:
-            links = _select(client, remote.path, link_id, all_users)
-            wanted = [own for own in links if addresses and own.deleted_path is None]
+            links = [
+                own for own in _select(client, remote.path, link_id, all_users) if user in (None, own.created_by)
+            ]
+            wanted = [own for own in links if addresses and own.is_own and not own.is_suspended]
             found = attempt_all(
                 lambda own: client.link_address(own.id), wanted, failures.add, label=lambda own: own.path or own.id
             )
             urls = {own.id: url for own, url in found}
             for own in run_all(partial(_revoke, client), links) if end else links:
                 _show(own, as_json, all_users, urls.get(own.id))
-            if end and links and not all_users and link_id is None and _has_links(client, remote.path):
+            if (
+                end
+                and links
+                and not all_users
+                and link_id is None
+                and user is None
+                and _has_links(client, remote.path)
+            ):
                 failures.note(f"warning: other links remain; 'callfs access {quoted(remote)}' lists them")
             if end and not links:
-                failures.note(f"nothing was revoked because {_explain_no_links(remote, all_users)}")
+                failures.note(f"nothing was revoked because {_explain_no_links(remote, all_users, user)}")
             return
         password = read_secret("Password for the link", confirm=True) if has_password else None
         link = client.share(
@@ -138,9 +156,11 @@ def _is_directory(client: Client, path: str) -> bool:
     return False
 
 
-def _explain_no_links(remote: RemotePath, all_users: bool) -> str:
+def _explain_no_links(remote: RemotePath, all_users: bool, user: str | None) -> str:
     """Say which links were looked for, and how to find the others that lead to a path."""
-    if all_users:
+    if user is not None:
+        reason = f"no links of {user} were found for {remote.path}{'' if all_users else ' without --all'}"
+    elif all_users:
         reason = f"no links were found for {remote.path}; a link to a directory above it may still work"
     else:
         reason = f"you have no links of your own for {remote.path}; other users' links may still work"
@@ -184,15 +204,21 @@ def _show(own: OwnLink, as_json: bool, all_users: bool, url: str | None) -> None
             has_password=own.has_password,
             created_by=own.created_by,
             expires_at=utc_time(own.expires_at),
+            suspended=own.is_suspended,
+            **({} if own.within is None else {"within": own.within}),
             **({} if own.deleted_path is None else {"deleted_path": own.deleted_path}),
             **({} if url is None else {"url": url}),
         )
         return
     kind = "upload" if own.is_upload else "download"
-    creator = f"{own.created_by or '?':8}  " if all_users else ""
+    creator = f"{own.created_by or '?':8}  " if all_users or not own.is_own else ""
     path = own.path or f"(no longer visible; ID {own.id})"
+    if own.within is not None:
+        path = f"(hidden from you in {own.within}; ID {own.id})"
     if own.deleted_path is not None:
         path += f" {own.deleted_path} is in the trash"
+    elif own.is_suspended:
+        path += "  (suspended)"
     uses = "unlimited" if own.max_uses == _UNLIMITED else f"{own.uses}/{own.max_uses}"
     click.echo(printable(f"{local_time(own.expires_at)}  {kind:8}  {uses}  {creator}{path}"))
     if url is not None:

@@ -72,7 +72,7 @@ async def bucket_usage(context: FileContext, principal: Principal, path: str, li
             continue
         if (parent := paths.parent(version.path)) not in chains:
             chains[parent] = () if principal.is_admin else await metadata.get_chain(parent)
-        access = access_to_noncurrent(principal, chains[parent], version.file)
+        access = access_to_noncurrent(principal, chains[parent], version.file, version.at)
         if access is not None and access.level >= Level.READ:
             total += Totals(1, version.file.size)
     return total, len(records) <= limit

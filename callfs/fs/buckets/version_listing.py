@@ -150,7 +150,7 @@ class _RecordCursor:
     async def _is_visible(self, version: Version) -> bool:
         if (parent := paths.parent(version.path)) != self._directory[0]:
             self._directory = parent, () if self._principal.is_admin else await self._metadata.get_chain(parent)
-        access = access_to_noncurrent(self._principal, self._directory[1], version.as_inode())
+        access = access_to_noncurrent(self._principal, self._directory[1], version.as_inode(), version.at)
         return access is not None and is_in_scope(self._principal, version.path)
 
 

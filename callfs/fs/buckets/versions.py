@@ -26,12 +26,12 @@ from callfs.metadata.buckets.versioning import (
     version_id_of,
 )
 from callfs.metadata.buckets.versions import Deleted, DeleteObject, SetVersionAttributes, SetVersioning
-from callfs.metadata.history.items import index_name
+from callfs.metadata.history.items import index_name, left_at
 from callfs.metadata.history.places import as_private_as_file
 from callfs.metadata.interfaces import StoredFile
 from callfs.metadata.system_attributes import RETAINED, VERSION, with_attribute
 from callfs.model import NO_PRECONDITIONS, Inode, Level, Preconditions, Principal
-from callfs.permissions import check_scope, may_read_entry
+from callfs.permissions import Access, check_scope, may_read_entry
 from callfs.runtime.clock import TOLERANCE
 from callfs.storage.placement.rules import METADATA_ONLY, backend_type
 
@@ -42,6 +42,15 @@ class IsDeleteMarker(FileNotFound):
     def __init__(self, marker: Version) -> None:
         super().__init__("this version is a delete marker")
         self.marker = marker
+
+
+def _access_to(principal: Principal, live: Sequence[Inode], found: Inode | Version) -> Access | None:
+    """Return the access to a live file, a noncurrent one or a marker, unless it is hidden."""
+    if isinstance(found, Version):
+        return access_to_noncurrent(principal, live, found.as_inode(), found.at)
+    if found is live[-1]:
+        return access_as_live(principal, live, found)
+    return access_to_noncurrent(principal, live, found, left_at(found))
 
 
 class Versions:
@@ -86,10 +95,9 @@ class Versions:
         for _ in range(2):  # a version can be promoted between the lookups
             live = await self._context.metadata.get_chain(path)
             found = await self._look_up(live, path, version_id)
-            inode = found.as_inode() if isinstance(found, Version) else found
-            access_to = access_as_live if found is live[-1] else access_to_noncurrent
-            if inode is None or (access := access_to(principal, live, inode)) is None:
+            if found is None or (access := _access_to(principal, live, found)) is None:
                 continue
+            inode = access.inode
             if access.level < Level.READ:
                 raise access.refusal(Level.READ, path, f"this version of {path} is private to {inode.owner}")
             if isinstance(found, Version):
@@ -125,10 +133,13 @@ class Versions:
         self._context.metrics.file_operation("read", backend_type(opened.inode))
         return opened
 
-    async def newest_marker(self, path: str) -> Version | None:
-        """Return the delete marker that hides a missing file, if there is one. No permissions are checked."""
+    async def newest_marker(self, principal: Principal, path: str) -> Version | None:
+        """Return the delete marker that hides a missing file, if there is one that the principal can see."""
         newest = await newest_record(self._context.metadata, path)
-        return newest if newest is not None and newest.file is None else None
+        if newest is None or newest.file is not None:
+            return None
+        live = await self._context.metadata.get_chain(path)
+        return None if _access_to(principal, live, newest) is None else newest
 
     async def page(
         self, principal: Principal, bucket: Inode, keys: KeyRange, after_id: str | None

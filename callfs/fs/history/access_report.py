@@ -17,7 +17,7 @@ from callfs.fs.context import FileContext
 from callfs.fs.history.ways_in import LinkIndex, WayIn, holders, is_published, ways_of
 from callfs.fs.history_items import FoundItem
 from callfs.fs.links.browsing import shows
-from callfs.fs.links.creator import creator_of, is_lasting, is_newly_private
+from callfs.fs.links.creator import creator_of, is_lasting, is_shut_out
 from callfs.grants import ANYONE, GROUP, USER, without_grant
 from callfs.metadata.buckets.publishing import has_public_acl, is_public, seal_of
 from callfs.metadata.decisions.namespace.grants import blocking_flag
@@ -237,7 +237,7 @@ class AccessReport:
             level = Level.WRITE
         if Access.along(creator, to_target).level_at(to_target[-1].path) < level:
             return False
-        if (creator.is_admin or creator.is_limited_admin) and is_newly_private(creator, link, to_target):
+        if is_shut_out(creator, link, to_target, level):
             return False
         return shows(link, creator, to_target[-1], chain, chain[-1].path)
 

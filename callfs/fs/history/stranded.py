@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from callfs import paths
 from callfs.fs.history_items import FoundItem, ItemReader
 from callfs.fs.prefetch import Prefetched
-from callfs.grants import settings_of
+from callfs.grants import settings_of, without_later_grants
 from callfs.metadata.decisions.history.retention import retained_inside
 from callfs.metadata.history.access import was_in_scope
 from callfs.metadata.history.authors import edits_of, last_move
@@ -143,6 +143,8 @@ class StrandedFiles:
         principal, closed, share, parent = self._principal, dict(retained.closed), "", ""
         for depth, inode_id in enumerate((ROOT_INODE_ID, *retained.ancestor_ids)):
             chain = current_chain(self._facts, self._facts.inode(inode_id))
+            if chain is not None:
+                chain = without_later_grants(principal, chain, retained.at)
             was_closed = closed.get(depth, principal.user) != principal.user
             if chain is not None and self._may_write(chain, needs_own_grant=was_closed):
                 share, parent = share or chain[-1].path, chain[-1].path

@@ -2,7 +2,7 @@
 The permissions of a link, which are those that its creator has at the time of each request.
 
 A link never has more than its creator had when creating it: it keeps the limits of the key that was used, and it
-does not gain administrator permissions later.
+gains neither administrator permissions nor grants later. A new grant therefore revives no link.
 """
 
 from collections.abc import Sequence
@@ -11,8 +11,9 @@ from msgspec.structs import replace
 
 from callfs.fs.context import FileContext
 from callfs.fs.read import MAX_LOOKUP_ATTEMPTS
-from callfs.grants import USER, settings_of
+from callfs.grants import USER, settings_of, without_later_grants
 from callfs.metadata.history.lineage import lineage_of, was_in_place
+from callfs.metadata.system_attributes import CLOSED_AT
 from callfs.model import (
     ROOT_USER,
     SHORT_LINK_SECONDS,
@@ -45,24 +46,45 @@ def is_foreign_private(creator: Principal, inode: Inode) -> bool:
     return not inode.mode & OTHERS_MAY_READ and inode.owner != creator.user
 
 
-async def closed_along(context: FileContext, target: Inode) -> Closed:
-    """Return the private entries among an inode and its ancestors."""
-    return closed_in(await chain_to(context, target))
+def is_shut_out(creator: Principal, link: Link, chain: Sequence[Inode], level: Level) -> bool:
+    """
+    Return whether a link has stopped although its creator has ``level`` on the target, which ends a chain.
+
+    That is so if they have it only by later grants, or if the target has become private to another user.
+    """
+    if any(is_foreign_private(creator, each) and _closed_at(each) > link.as_of for each in chain):
+        return True
+    if creator.is_admin or creator.is_limited_admin:
+        if is_newly_private(creator, link, chain):
+            return True
+        if link.terms.kind is not LinkKind.UPLOAD:
+            return False
+    earlier = without_later_grants(creator, chain, link.as_of, keeps_manage=False)
+    if earlier is chain:
+        return False
+    path = chain[-1].path
+    if Access.along(creator, earlier).level_at(path) < level:
+        return True
+    is_upload = link.terms.kind is LinkKind.UPLOAD
+    return is_upload and Access.along(without_admin(creator), earlier).level_at(path) < Level.APPEND
 
 
-async def has_become_private(context: FileContext, creator: Principal, link: Link, target: Inode) -> bool:
+def latest_change(creator: Principal, chain: Sequence[Inode]) -> int:
+    """Return the latest of the times in a chain that :func:`is_shut_out` compares with that of a link."""
+    granted = (at for each in chain for at in settings_of(each).received_at(creator).values())
+    return max((*granted, *map(_closed_at, chain)))
+
+
+def _closed_at(inode: Inode) -> int:
+    return int((inode.headers or {}).get(CLOSED_AT, 0))
+
+
+def is_newly_private(creator: Principal, link: Link, chain: Sequence[Inode]) -> bool:
     """
     Return whether an administrator's target is behind another user's private entry that it was not linked behind.
 
     A link to something that was private already is deliberate. Other creators lose their own access instead.
     """
-    if not (creator.is_admin or creator.is_limited_admin):
-        return False
-    return is_newly_private(creator, link, await chain_to(context, target))
-
-
-def is_newly_private(creator: Principal, link: Link, chain: Sequence[Inode]) -> bool:
-    """Like :func:`has_become_private`, for an administrator and the inodes that lead to the target."""
     target, closed = chain[-1], link.terms.closed
     if closed is None:
         return seems_newly_private(creator, chain, link.created_at)
@@ -83,7 +105,7 @@ def _as_closed(inode: Inode) -> tuple[str, str]:
 
 def seems_newly_private(creator: Principal, chain: Sequence[Inode], since: int) -> bool:
     """
-    Estimate :func:`has_become_private` for a link that does not record what was private.
+    Estimate :func:`is_newly_private` for a link that does not record what was private.
 
     A private file counts if it has changed. The ctime of a directory changes with its entries, so an unshared
     private directory counts only if the path from it to the target has changed.
@@ -123,27 +145,41 @@ async def as_seen_by(
     context: FileContext, principal: Principal, inode: Inode, level: Level = Level.READ
 ) -> Inode | None:
     """Return the inode with its current path, or ``None`` if the principal lacks ``level`` on it."""
-    found: Inode | None = inode
     if principal.is_admin:
         return inode
+    chain = await _chain_seen_by(context, principal, inode, level)
+    return None if chain is None else chain[-1]
+
+
+async def _chain_seen_by(
+    context: FileContext, principal: Principal, inode: Inode, level: Level
+) -> Sequence[Inode] | None:
+    found: Inode | None = inode
     for _ in range(MAX_LOOKUP_ATTEMPTS):
         if found is None or not is_reachable(found.path):
             break
         chain = await context.metadata.get_chain(found.path)
         if chain[-1].id == inode.id:
-            return chain[-1] if Access.along(principal, chain).level_at(found.path) >= level else None
+            return chain if Access.along(principal, chain).level_at(found.path) >= level else None
         found = await context.metadata.get_by_id(inode.id)  # it was renamed between the two lookups
     return None
 
 
 async def linkable(
     context: FileContext, creator: Principal, inode: Inode, terms: LinkTerms, lasting: bool
-) -> Inode | None:
-    """Return a link's target with its current path, or ``None`` if the creator may not share it on these terms."""
+) -> Sequence[Inode] | None:
+    """Return the current chain to a link's target, or ``None`` if the creator may not share it on these terms."""
     # Anonymous uploads never use administrator permissions.
     if (
         terms.kind is LinkKind.UPLOAD
         and await as_seen_by(context, without_admin(creator), inode, Level.APPEND) is None
     ):
         return None
-    return await as_seen_by(context, creator, inode, Level.WRITE if lasting else Level.READ)
+    if creator.is_admin:
+        return await chain_to(context, inode)
+    return await _chain_seen_by(context, creator, inode, needed_level(lasting))
+
+
+def needed_level(lasting: bool) -> Level:
+    """Return the level that the creator of a link needs on its target."""
+    return Level.WRITE if lasting else Level.READ

@@ -7,11 +7,13 @@ from callfs.fs.context import FileContext
 from callfs.fs.links.allowance import LinkAllowance
 from callfs.fs.links.creator import (
     as_seen_by,
-    closed_along,
+    closed_in,
     creator_of,
-    has_become_private,
     is_lasting,
+    is_shut_out,
+    latest_change,
     linkable,
+    needed_level,
     without_admin,
 )
 from callfs.fs.links.tokens import NOT_FOUND, SALT_BYTES, LinkTokens, parse_token, token_hash
@@ -39,15 +41,17 @@ async def issue(
     if terms.kind is LinkKind.FILE:
         require_blob(inode)
     lasting = is_lasting(terms, microseconds(expiry_seconds))
-    if await linkable(context, principal, inode, terms, lasting) is None:
+    if (chain := await linkable(context, principal, inode, terms, lasting)) is None:
         raise PermissionDenied(await _refusal(context, principal, inode, terms))
     if principal.is_admin or principal.is_limited_admin:
-        terms = msgspec.structs.replace(terms, as_admin=True, closed=await closed_along(context, inode))
+        terms = msgspec.structs.replace(terms, as_admin=True, closed=closed_in(chain))
     if principal.key_id is not None and not is_session(principal.key_id):
         terms = msgspec.structs.replace(terms, key_id=principal.key_id)
     salt = context.token_bytes(SALT_BYTES)
     random = tokens.new_random(salt)
     at = context.credential_time()
+    if (changed_at := latest_change(principal, chain)) > at:
+        terms = msgspec.structs.replace(terms, as_of=changed_at)
     expires_at = at + microseconds(expiry_seconds)
     if lasting:
         await allowance.take(principal.user, expires_at)
@@ -114,7 +118,7 @@ async def find(context: FileContext, tokens: LinkTokens, token: str) -> FoundLin
     link = await context.metadata.get_link(token_hash(random))
     if link is None or not tokens.is_authentic(random, signature, link):
         raise LinkNotFound(NOT_FOUND)
-    inode = await _link_target(context, link)
+    inode = await link_target(context, link)
     if context.credential_time() >= context.link_lifetime.end_of(link):
         raise LinkExpired("the link has expired")
     if link.used_at is not None:
@@ -127,15 +131,14 @@ async def authorize(context: FileContext, link: Link, inode: Inode) -> tuple[Pri
     """Return the principal for requests through a link, and its target with the current path."""
     creator = await creator_of(context, link)
     lasting = is_lasting(link.terms, context.link_lifetime.end_of(link) - link.created_at)
-    readable = None if creator is None else await linkable(context, creator, inode, link.terms, lasting)
-    if creator is None or readable is None:
+    chain = None if creator is None else await linkable(context, creator, inode, link.terms, lasting)
+    if creator is None or chain is None or is_shut_out(creator, link, chain, needed_level(lasting)):
         raise LinkNotFound(NOT_FOUND)
-    if await has_become_private(context, creator, link, readable):
-        raise LinkNotFound(NOT_FOUND)
-    return without_admin(creator) if link.terms.kind is LinkKind.UPLOAD else creator, readable
+    return without_admin(creator) if link.terms.kind is LinkKind.UPLOAD else creator, chain[-1]
 
 
-async def _link_target(context: FileContext, link: Link) -> Inode:
+async def link_target(context: FileContext, link: Link) -> Inode:
+    """Return the target of a link, or raise :class:`LinkNotFound` if it is deleted."""
     inode = await context.metadata.get_by_id(link.inode_id)
     if inode is None or not is_reachable(inode.path):
         raise LinkNotFound(NOT_FOUND)

@@ -15,11 +15,13 @@ from callfs.fs.history_shortlist import Shortlists
 from callfs.fs.links import browsing, links, passwords
 from callfs.fs.links.allowance import LinkAllowance
 from callfs.fs.links.creator import as_seen_by, is_lasting
+from callfs.fs.links.managed import Managed
 from callfs.fs.links.single_write import SingleWrite
 from callfs.fs.links.tokens import LinkTokens
 from callfs.fs.links.use import LinkUse
 from callfs.fs.subtree_ids import FEW_LOOKUPS, ids_within, whole_history
 from callfs.fs.types import FoundLink, IssuedLink, OpenFile
+from callfs.metadata.accounts import KEYS
 from callfs.metadata.commands import RevokeLink
 from callfs.metadata.decisions.link_uses import is_overbooked
 from callfs.metadata.history.items import original_path
@@ -58,6 +60,9 @@ class ListedLink(msgspec.Struct, frozen=True):
     :param path: the path of the target, or ``None`` if the caller can no longer read it.
     :param expires_at: the expiry under the current limit on lifetimes.
     :param deleted_path: the path of a target that the caller can see in the trash.
+    :param within: for another user's link to a target that the caller cannot see, the deepest ancestor that the
+        caller manages.
+    :param is_suspended: whether the link does not work at present.
     """
 
     link: Link
@@ -65,6 +70,13 @@ class ListedLink(msgspec.Struct, frozen=True):
     type: InodeType
     path: str | None
     deleted_path: str | None = None
+    within: str | None = None
+    is_suspended: bool = False
+
+    @property
+    def known_path(self) -> str:
+        """The most that the caller knows of the target's path."""
+        return self.path or self.deleted_path or self.within or paths.ROOT
 
 
 class SharedLinks:
@@ -243,42 +255,83 @@ class SharedLinks:
         of_everyone: bool = False,
         after: tuple[int, bytes] = (0, b""),
         below: str = paths.ROOT,
+        only_own: bool = False,
     ) -> AsyncIterator[ListedLink]:
         """
         Yield the links that the principal can revoke and that are neither used up nor expired, ordered by expiry.
 
+        These are their own links, and those to and into the entries that they manage, even if they are suspended.
+
         :param of_everyone: whether to yield the links of all users.
         :param after: the expiry and token hash of the last link on the previous page.
         :param below: the path at or below which the principal must see the target, also if that is deleted.
+        :param only_own: whether to omit the links of other users.
         :raises callfs.errors.PermissionDenied: ``of_everyone`` is set and the principal is not an administrator.
         """
         if of_everyone and not principal.is_admin:
             raise PermissionDenied("only administrators can list the links of all users")
-        context, user = self._context, ANY_CREATOR if of_everyone else principal.user
+        context = self._context
+        user = principal.user if only_own or principal.level < Level.MANAGE else ANY_CREATOR
         trash = ItemReader(context.metadata, principal, context.now())
+        managed = None if of_everyone else Managed(context.metadata, principal)
         misses, walk_at = 0, FEW_LOOKUPS
         candidates = self.unexpired(user, after)
         while (link := await anext(candidates, None)) is not None:
-            listed = await self._listed(principal, link, trash)
-            if listed and paths.is_within(listed.path or listed.deleted_path or paths.ROOT, below):
-                yield listed
-            elif below != paths.ROOT and (misses := misses + 1) == walk_at:
+            listed = await self._listed(principal, link, trash, managed)
+            if listed and paths.is_within(listed.known_path, below):
+                yield msgspec.structs.replace(listed, is_suspended=await self._is_suspended(link))
+            elif (misses := misses + 1) == walk_at:
                 # Most links seem to lead elsewhere. A walk may cost several times what they have cost so far.
                 walk_at *= _WALK_FACTOR
-                if (ids := await self._target_ids(below, walk_at)) is not None:
-                    candidates, walk_at = self._unexpired(self._stored_to(ids, user, _position(link))), 0
+                fewer = None
+                if below != paths.ROOT:
+                    if (ids := await self._target_ids(below, walk_at)) is not None:
+                        fewer = self._stored_to(ids, user, _position(link))
+                elif managed is not None and (ids := await self._managed_ids(managed, walk_at)) is not None:
+                    fewer = self._stored_to(ids, user, _position(link), also_of=principal.user)
+                if fewer is not None:
+                    candidates, walk_at = self._unexpired(fewer), 0
 
-    async def _listed(self, principal: Principal, link: Link, trash: ItemReader) -> ListedLink | None:
-        inode = await self._context.metadata.get_by_id(link.inode_id)
-        if inode is None or not _key_covers(principal, link, await self._last_path(inode)):
+    async def _listed(
+        self, principal: Principal, link: Link, trash: ItemReader, managed: Managed | None
+    ) -> ListedLink | None:
+        inode, within = await self._context.metadata.get_by_id(link.inode_id), None
+        if inode is None:
             return None
-        path = deleted_path = None
+        if managed is not None and link.created_by != principal.user:
+            if (within := await managed.path_above(inode)) is None:
+                return None
+        elif not _key_covers(principal, link, await self._last_path(inode)):
+            return None
+        listed = ListedLink(link, self.lifetime.end_of(link), inode.type, None)
         if paths.is_hidden(inode.path):
             if (item := await trash.at_hidden_path(inode.path)) is not None:
-                deleted_path = item.path
+                return msgspec.structs.replace(listed, deleted_path=item.path)
         elif (readable := await as_seen_by(self._context, principal, inode)) is not None:
-            path = readable.path
-        return ListedLink(link, self.lifetime.end_of(link), inode.type, path, deleted_path)
+            return msgspec.structs.replace(listed, path=readable.path)
+        return msgspec.structs.replace(listed, within=within)
+
+    async def _is_suspended(self, link: Link) -> bool:
+        try:
+            await links.authorize(self._context, link, await links.link_target(self._context, link))
+        except LinkNotFound:
+            return True
+        return False
+
+    async def _managed_ids(self, managed: Managed, lookups: int) -> set[str] | None:
+        """Like :meth:`_target_ids`, for all that a principal manages."""
+        if (directories := await managed.directories()) is None or len(directories) > lookups:
+            return None
+        found = set[str]()
+        for each in directories:
+            if paths.is_reachable(each.path):
+                ids = await self._target_ids(each.path, lookups)
+            else:
+                ids = await ids_within(self._context.metadata, await whole_history(self._context.metadata), lookups)
+            if ids is None:
+                return None
+            found |= ids
+        return found
 
     async def _target_ids(self, path: str, lookups: int) -> set[str] | None:
         """Return the IDs of all entries that may be listed at or below a path; see :func:`ids_within`."""
@@ -291,12 +344,20 @@ class SharedLinks:
         deleted = await ids_within(metadata, await whole_history(metadata) if items is None else items, lookups)
         return None if deleted is None else found | deleted
 
-    async def _stored_to(self, ids: set[str], user: str, after: tuple[int, bytes]) -> AsyncIterator[Link]:
-        """Like :meth:`stored`, but only the links to some inodes."""
+    async def _stored_to(
+        self, ids: set[str], user: str, after: tuple[int, bytes], also_of: str | None = None
+    ) -> AsyncIterator[Link]:
+        """
+        Like :meth:`stored`, but only the links to some inodes.
+
+        :param also_of: a user whose other links are included too.
+        """
         targets, found = list(ids), list[Link]()
         for batch in batched(targets, PAGE_SIZE, strict=False):
             page = await self._context.metadata.links_to(batch)
             found += (each for each in page if user in (ANY_CREATOR, each.created_by) and _position(each) > after)
+        if also_of is not None:
+            found += [each async for each in self.stored(also_of, after) if each.inode_id not in ids]
         for link in sorted(found, key=_position):
             yield link
 
@@ -305,14 +366,21 @@ class SharedLinks:
         return self._unexpired(self.stored(user, after))
 
     async def _unexpired(self, stored: AsyncIterator[Link]) -> AsyncIterator[Link]:
-        context, now = self._context, self._context.credential_time()
-        has_key: dict[str | None, bool] = {None: True}
+        now = self._context.credential_time()
+        has_key: dict[str, bool] = {}
         async for link in stored:
             key_id = link.terms.key_id
-            if key_id not in has_key:
-                has_key[key_id] = await context.users.resolve(link.created_by, key_id) is not None
-            if has_key[key_id] and link.used_at is None and now < self.lifetime.end_of(link):
+            if key_id is not None and key_id not in has_key:
+                has_key[key_id] = await self._has_key(link.created_by, key_id, now)
+            if (key_id is None or has_key[key_id]) and link.used_at is None and now < self.lifetime.end_of(link):
                 yield link
+
+    async def _has_key(self, user: str, key_id: str, now: int) -> bool:
+        """Return whether a key works, or will again once its disabled or absent user is back."""
+        if await self._context.users.resolve(user, key_id) is not None:
+            return True
+        stored = await KEYS.read(self._context.metadata, key_id)
+        return stored is not None and stored.value.user == user and not stored.value.is_expired(now)
 
     async def stored(self, user: str, after: tuple[int, bytes] = (0, b"")) -> AsyncIterator[Link]:
         after = max(after, (self._context.credential_time(), b""))
@@ -338,7 +406,7 @@ class SharedLinks:
         Revoke a link.
 
         :param link_id: the ID returned by :func:`link_id`.
-        :raises callfs.errors.LinkNotFound: the user has no link with this ID.
+        :raises callfs.errors.LinkNotFound: the principal may revoke no link with this ID.
         :raises callfs.errors.PermissionDenied: the link is beyond the limits of the principal's key.
         """
         link = await self._context.metadata.get_link(_token_hash_of(link_id))

@@ -21,7 +21,7 @@ from callfs.fs.links.shared import ListedLink, SharedLinks
 from callfs.fs.prefetch import Prefetched
 from callfs.fs.readers.comparison import may_read_only, owners_only_in, reads, subjects_only_in
 from callfs.fs.types import MoveRequest
-from callfs.grants import USER
+from callfs.grants import USER, without_later_grants
 from callfs.metadata.commands import Move
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.namespace.moving_out import check_may_move_out
@@ -256,7 +256,9 @@ def _surviving(principal: Principal, before: _State, after: Sequence[Inode]) -> 
             known = {each.id for each in before.chain if is_private(each.mode)}
             return all(each.id in known for each in after if is_foreign_private(Principal(link.created_by), each))
         if link.created_by == principal.user:
-            return reads(principal, after)
+            return reads(principal, without_later_grants(principal, after, link.as_of, keeps_manage=False))
+        if is_foreign_private(Principal(link.created_by), after[-1]) and not is_private(before.chain[-1].mode):
+            return False
         return not may_read_only(link.created_by, before.chain, after)
 
     return [each for each in before.own_links if survives(each.link)]

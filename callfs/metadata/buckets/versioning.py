@@ -24,7 +24,7 @@ import msgspec
 from msgspec.structs import replace
 
 from callfs import paths
-from callfs.grants import ANYONE, without_grant
+from callfs.grants import ANYONE, without_grant, without_later_grants
 from callfs.metadata.history.items import FIRM_PATH, VERSION_KIND, VersionRecord, index_name, version_of
 from callfs.metadata.history.policy import SECOND
 from callfs.metadata.records import DropRecords, RecordKind, SetRecord, key_part, key_range
@@ -189,9 +189,16 @@ def access_as_live(principal: Principal, live: Sequence[Inode], inode: Inode) ->
     return access if len(access.chain) == len(chain) else None
 
 
-def access_to_noncurrent(principal: Principal, live: Sequence[Inode], inode: Inode) -> Access | None:
-    """Like :func:`access_as_live`, for reading. As with a bucket policy, a grant to ``anyone`` does not count."""
-    return access_as_live(principal, [without_grant(each, ANYONE) for each in live], inode)
+def access_to_noncurrent(principal: Principal, live: Sequence[Inode], inode: Inode, since: int) -> Access | None:
+    """
+    Like :func:`access_as_live`, for a noncurrent version or a marker.
+
+    As with a bucket policy, a grant to ``anyone`` does not count. Nor does a later grant below ``manage``.
+
+    :param since: when the version became noncurrent, or the marker was added.
+    """
+    earlier = without_later_grants(principal, live, since)
+    return access_as_live(principal, [without_grant(each, ANYONE) for each in earlier], inode)
 
 
 def directories_above(live: Sequence[Inode], path: str) -> Sequence[Inode]:

@@ -19,7 +19,9 @@ from callfs.metadata.decisions.effects import AddLink, ChangeLink, Decision, Rem
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.link_uses import count_bytes, count_use, is_overbooked
 from callfs.metadata.decisions.tree.lookup import existing_entry
-from callfs.model import DEFAULT_LINK_TERMS, MAX_LINK_CLAIMS, Claim, Delivery, Link, LinkKind
+from callfs.metadata.history.places import current_chain
+from callfs.model import DEFAULT_LINK_TERMS, MAX_LINK_CLAIMS, Claim, Delivery, Link, LinkKind, Principal
+from callfs.permissions import deepest_managed
 
 
 def issue_link(command: IssueLink, facts: Facts) -> Decision:
@@ -115,6 +117,12 @@ def revoke_link(command: RevokeLink, facts: Facts) -> Decision:
     """Decide :class:`RevokeLink`."""
     link = facts.link(command.token_hash)
     principal = command.principal
-    if link is None or (link.created_by != principal.user and not principal.is_admin):
+    if link is None or not _may_revoke(principal, link, facts):
         raise LinkNotFound("no such link, or it belongs to another user")
     return Decision(None, (RemoveLink(command.token_hash),))
+
+
+def _may_revoke(principal: Principal, link: Link, facts: Facts) -> bool:
+    if link.created_by == principal.user or principal.is_admin:
+        return True
+    return deepest_managed(principal, current_chain(facts, facts.inode(link.inode_id)) or ()) is not None

@@ -17,7 +17,7 @@ import msgspec
 from callfs import paths
 from callfs.metadata.history.authors import UNKNOWN, Actor
 from callfs.metadata.records import SEPARATOR, DropRecords, RecordKind, SetRecord, key_part, key_range
-from callfs.metadata.system_attributes import RETAINED, UNFINISHED
+from callfs.metadata.system_attributes import NONCURRENT_SINCE, RETAINED, UNFINISHED
 from callfs.model import FIRM_ID, HISTORY_ID, ROOT_INODE_ID, Inode
 
 HISTORY_PATH = paths.HIDDEN_PREFIX + "history"
@@ -126,6 +126,12 @@ def retained_of(item: Inode) -> Retained:
     """Return the attribute of an item. The entries inside a retained tree have none."""
     assert item.headers is not None
     return _decode(item.headers[RETAINED])
+
+
+def left_at(item: Inode) -> int:
+    """Return when an item stopped being current. For a deleted S3 version, that is before it was retained."""
+    assert item.headers is not None
+    return int(item.headers.get(NONCURRENT_SINCE, retained_of(item).at))
 
 
 def is_unfinished(item: Inode) -> bool:

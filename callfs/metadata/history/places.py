@@ -20,6 +20,7 @@ from callfs.metadata.history.items import (
     VersionRecord,
     index_name,
     is_unfinished,
+    left_at,
     retained_of,
 )
 from callfs.metadata.history.lineage import FATES, document_id, lineage_of
@@ -50,6 +51,7 @@ class Place(msgspec.Struct, frozen=True):
     """
     The place of an item, or of an entry in it. The chains omit open ancestors that are gone.
 
+    :param left_at: when the entry stopped being current. Most grants from after that time do not reach it.
     :param former_paths: the paths that the entry had when it was retained, starting with the indexed one.
     :param slot: the chain to the entry under its former name in its former directory, wherever that is now.
     :param file: for an earlier version, the chain to its file as it is now. For a deleted version in a versioned
@@ -59,6 +61,7 @@ class Place(msgspec.Struct, frozen=True):
         they were then.
     """
 
+    left_at: int
     former_paths: tuple[str, ...]
     slot: Sequence[Inode]
     file: Sequence[Inode] | None = None
@@ -116,7 +119,8 @@ def locate(lookups: Lookups, hidden: Sequence[Inode]) -> Place:
     has_changed = tuple(each.id for each in ancestors[1:]) != retained.ancestor_ids or any(
         depth >= len(ancestors) or ancestors[depth].mode & OTHERS_MAY_READ for depth, _ in retained.closed
     )
-    place = Place(tuple(former_paths), slot, file, _origin(lookups, retained, slot[0]) if has_changed else None)
+    origin = _origin(lookups, retained, slot[0]) if has_changed else None
+    place = Place(left_at(item), tuple(former_paths), slot, file, origin)
     for entry in hidden[1:]:
         place = place.child(entry)
     return place

@@ -39,6 +39,7 @@ _LISTING = "links"
 _CHUNK_BYTES = 64 * 1024
 _ID = {"id": "From GET /v1/links."}
 _ALL = Parameter("all", "List the links of all users. For administrators only.", bool)
+_OWN = Parameter("own", "List only the links that the caller created.", bool)
 _BELOW = Parameter("path", "List only the links to this path and its descendants, including deleted ones.")
 
 
@@ -81,6 +82,9 @@ class OwnLink(Struct):
     :param uses: the number of completed transfers. It stays 0 if they are unlimited.
     :param include_private: for a download link to a directory: whether it shows its creator's private entries.
     :param deleted_path: present if the target is in the trash. The link works again after a restore.
+    :param own: whether the caller created it.
+    :param suspended: whether it does not work at present, for example because its creator is disabled.
+    :param within: present for another user's link whose target the caller cannot see: a directory above it.
     """
 
     id: str
@@ -93,8 +97,11 @@ class OwnLink(Struct):
     max_uses: int
     uses: int
     has_password: bool
+    own: bool
+    suspended: bool
     include_private: bool | UnsetType = UNSET
     deleted_path: str | UnsetType = UNSET
+    within: str | UnsetType = UNSET
 
 
 class OwnLinks(Struct):
@@ -183,13 +190,13 @@ class LinkResource:
             return LinkTerms(max_uses=uses)
         return LinkTerms(kind=LinkKind.FOLDER, max_uses=uses, omits_private=not options.include_private)
 
-    @route(router, "/v1/links", parameters=(_ALL, _BELOW, LIMIT, CURSOR))
+    @route(router, "/v1/links", parameters=(_ALL, _OWN, _BELOW, LIMIT, CURSOR))
     @Operation("listLinks", "links", errors=(400, 403), returns=OwnLinks)
     async def list_links(self, request: Request) -> Response:
-        """List the caller's links that can still be used."""
+        """List the caller's links, and those of other users to and into the entries that the caller manages."""
         after, below = _position(CURSOR.of(request)), paths.canonical(_BELOW.of(request) or paths.ROOT)
-        found = self._links.usable_links(request.principal, _ALL.of(request), after, below)
-        chunks = _document(found, LIMIT.of(request))
+        found = self._links.usable_links(request.principal, _ALL.of(request), after, below, _OWN.of(request))
+        chunks = _document(found, request.principal.user, LIMIT.of(request))
         # Fetch the first chunk now, so that an error can still become the response.
         first = await anext(chunks)
         if len(first) < _CHUNK_BYTES:
@@ -216,7 +223,8 @@ class LinkResource:
         """
         Revoke a link.
 
-        Administrators can revoke any user's link. Transfers in progress are allowed to finish.
+        That is open to its creator, to administrators, and to users who manage its target or a directory above it.
+        Transfers in progress are allowed to finish.
         """
         request.audit.path = await self._links.path_for_log(request.captured["id"])
         await self._links.revoke(request.principal, request.captured["id"])
@@ -236,14 +244,14 @@ def _position(cursor: str | None) -> tuple[int, bytes]:
         raise BadRequest("invalid cursor: use the next_cursor value that this listing returned") from None
 
 
-async def _document(links: AsyncIterator[ListedLink], limit: int | None) -> AsyncIterator[bytes]:
+async def _document(links: AsyncIterator[ListedLink], user: str, limit: int | None) -> AsyncIterator[bytes]:
     """Stream the listing as the JSON of :class:`OwnLinks`."""
     text, count, last, end = bytearray(b'{"links":['), 0, "", b"]}"
     async for listed in links:
         if count == limit:
             end = b'],"next_cursor":"%b"}' % encode_cursor(_LISTING, False, last).encode()
             break
-        text += b"," * bool(count) + msgspec.json.encode(_entry(listed))
+        text += b"," * bool(count) + msgspec.json.encode(_entry(listed, user))
         count, last = count + 1, f"{listed.link.expires_at}.{link_id(listed.link)}"
         if len(text) >= _CHUNK_BYTES:
             yield bytes(text)
@@ -257,7 +265,7 @@ async def _prepend(first: bytes, rest: AsyncIterator[bytes]) -> AsyncIterator[by
         yield chunk
 
 
-def _entry(listed: ListedLink) -> OwnLink:
+def _entry(listed: ListedLink, user: str) -> OwnLink:
     link, terms = listed.link, listed.link.terms
     return OwnLink(
         id=link_id(link),
@@ -272,6 +280,9 @@ def _entry(listed: ListedLink) -> OwnLink:
         has_password=terms.password is not None,
         include_private=not terms.omits_private if terms.kind is LinkKind.FOLDER else UNSET,
         deleted_path=listed.deleted_path or UNSET,
+        own=link.created_by == user,
+        suspended=listed.is_suspended,
+        within=listed.within or UNSET,
     )
 
 

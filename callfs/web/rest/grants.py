@@ -12,7 +12,7 @@ from callfs.fs.grants import Explanation
 from callfs.fs.links.shared import ListedLink, link_id
 from callfs.grants import GROUP, MAX_GRANTS_PER_DIRECTORY, USER, parse_level
 from callfs.model import ROOT_USER, Inode, InodeType, Level, LinkKind, Principal
-from callfs.permissions import is_copy_private
+from callfs.permissions import deepest_managed, is_copy_private
 from callfs.sharing import intent_of_copy
 from callfs.web.bodies import JsonBody
 from callfs.web.messages import Request
@@ -76,7 +76,7 @@ class _Owner(Struct):
 
 class _Link(Struct):
     """
-    :param id: identifies the link for DELETE, or null unless you created it or are an administrator.
+    :param id: identifies the link for DELETE, or null unless you created it or manage its target.
     :param path: the target: the path itself, or a directory above it.
     """
 
@@ -194,7 +194,7 @@ class GrantResource:
 
     async def _completed(self, caller: Principal, found: Explanation, access: Access) -> Access:
         """Add the ways in that take further queries."""
-        access.links = [_link(caller, each) async for each in self._links.reaching(found.chain)]
+        access.links = [_link(caller, each, found.chain) async for each in self._links.reaching(found.chain)]
         signing = self._accounts.keys.signing_for(found.chain)
         access.signing_keys = [
             _SigningKey(each.id, each.key.user, each.level.label) async for each in signing
@@ -232,10 +232,12 @@ class GrantResource:
         return _Shared([_SharedDirectory(each.inode.path, each.inode.owner, each.level.label) for each in found])
 
 
-def _link(caller: Principal, listed: ListedLink) -> _Link:
+def _link(caller: Principal, listed: ListedLink, chain: Sequence[Inode]) -> _Link:
     link = listed.link
+    to_target = chain[: paths.depth(listed.known_path) + 1]
+    may_revoke = caller.user == link.created_by or deepest_managed(caller, to_target) is not None
     return _Link(
-        id=link_id(link) if caller.is_admin or caller.user == link.created_by else None,
+        id=link_id(link) if may_revoke else None,
         path=listed.path or "",
         created_by=link.created_by,
         kind="upload" if link.terms.kind is LinkKind.UPLOAD else "download",

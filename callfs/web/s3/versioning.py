@@ -96,7 +96,8 @@ async def change_version(request: S3Request, path: str, version_id: str, changes
 
 async def missing_headers(request: S3Request, path: str) -> dict[str, str]:
     """Return the headers of a 404 for a key whose newest version may be a delete marker."""
-    marker = None if request.is_anonymous else await request.fs.buckets.versions.newest_marker(path)
+    versions = request.fs.buckets.versions
+    marker = None if request.is_anonymous else await versions.newest_marker(request.principal, path)
     return {} if marker is None else _marker_headers(marker.id)
 
 

@@ -459,7 +459,7 @@ class TestCreatorPermissions(TransferCase):
 
     async def older_links(self, *paths):
         """Return administrators' links that do not record what was private."""
-        with mock.patch("callfs.fs.links.links.closed_along", mock.AsyncMock(return_value=None)):
+        with mock.patch("callfs.fs.links.links.closed_in", return_value=None):
             tokens = [await self.token(path, ADMIN) for path in paths]
         await self.advance(1)
         return tokens

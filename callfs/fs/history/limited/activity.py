@@ -4,16 +4,20 @@ from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from typing import Literal, NamedTuple, Protocol
 
-from callfs.fs.access import access_to
+from msgspec.structs import replace
+
 from callfs.fs.context import FileContext
 from callfs.fs.history.cursors import run_passes
 from callfs.fs.history.limited.entries import walk_live
-from callfs.fs.history_items import ItemReader, Position
+from callfs.fs.history_items import FoundItem, ItemReader, Position
 from callfs.fs.history_sieve import Sieve
+from callfs.grants import without_later_grants
+from callfs.metadata.history.access import access_to_item
 from callfs.metadata.history.authors import Actor, edits_of
 from callfs.metadata.history.items import Kind, Retained, is_unfinished, retained_of
 from callfs.metadata.history.traces import Cause
 from callfs.model import Inode, Level, Principal
+from callfs.permissions import Access
 
 ChangeKind = Literal["created", "overwritten", "deleted", "moved"]
 
@@ -68,7 +72,7 @@ class ByActor:
 
 
 class Activity:
-    """One request's part of the count. It covers only the entries that the principal could roll back."""
+    """One request's part of the count. It covers only the changes that the principal could roll back."""
 
     def __init__(
         self, context: FileContext, principal: Principal, reader: ItemReader, path: str, counter: Counter
@@ -88,8 +92,15 @@ class Activity:
         async with aclosing(self._reader.scan(self._path, True, start, sieve=sieve)) as scan:
             async for position, item in scan:
                 if item is not None and not is_unfinished(item.inode):
-                    self._count(_item_changes(item.inode, item.retained))
+                    changes = self._wanted(_item_changes(item.inode, item.retained))
+                    self._count([each for each in changes if self._reaches_item(item, each.at)])
                 yield position
+
+    def _reaches_item(self, item: FoundItem, at: int) -> bool:
+        """Return whether the principal's grants reach a change of a visible item, which may be older than they."""
+        if at >= item.place.left_at:
+            return True
+        return access_to_item(self._principal, replace(item.place, left_at=at)) is not None
 
     def _has_wanted_change(self, item: Inode) -> bool:
         return bool(self._wanted(_item_changes(item, retained_of(item))))
@@ -111,10 +122,13 @@ class Activity:
         ) as walk:
             async for inode in walk:
                 if changes := self._wanted(_edits(inode)):
-                    access = await access_to(self._context.metadata, self._principal, inode.path)
-                    if access.level_at(inode.path) >= Level.WRITE:
-                        self._count(changes)
+                    chain = await self._context.metadata.get_chain(inode.path)
+                    self._count([each for each in changes if self._reaches_live(chain, each)])
                 yield (inode.path,)
+
+    def _reaches_live(self, chain: Sequence[Inode], change: Change) -> bool:
+        access = Access.along(self._principal, without_later_grants(self._principal, chain, change.at))
+        return access.level_at(change.path) >= Level.WRITE
 
     def _wanted(self, changes: Sequence[Change]) -> list[Change]:
         return [each for each in changes if each.actor.user and self._counter.wants(each.actor, each.at)]

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from callfs import paths
 from callfs.errors import BadRequest, Conflict, FileNotFound, PermissionDenied, PreconditionFailed
+from callfs.grants import without_later_grants
 from callfs.metadata.buckets.objects import bucket_of
 from callfs.metadata.buckets.versioning import (
     VERSIONS,
@@ -111,9 +112,12 @@ def _find(facts: Facts, lookup: PathLookup, version_id: str | None) -> _Target |
     )
     if record is None:
         return None
-    access = access_as_live(lookup.access.principal, lookup.access.whole_chain, record.as_inode())
-    if access is None:
+    principal = lookup.access.principal
+    earlier = without_later_grants(principal, lookup.access.whole_chain, record.at)
+    if (access := access_as_live(principal, earlier, record.as_inode())) is None:
         return None
+    if earlier is not lookup.access.whole_chain and not access.may_delete():
+        return None  # an earlier grant lets the principal see it, but must not fail a later deletion of the path
     return _Target(access, None if record.file is None else item_chain(facts, record)[-1], record)
 
 
@@ -212,8 +216,20 @@ def _delete_version(command: DeleteObject, target: _Target, lookup: PathLookup, 
         return drop_version(command.path, record.position)
     if command.unchanged is not None:
         raise _changed(command)
-    promotion = () if older[0].file is None else _promote(command, older[0], lookup, facts)
-    return (*drop_version(command.path, record.position), *promotion)
+    if older[0].file is None:
+        return drop_version(command.path, record.position)
+    _check_not_from_before(command, older[0], lookup)
+    return (*drop_version(command.path, record.position), *_promote(command, older[0], lookup, facts))
+
+
+def _check_not_from_before(command: DeleteObject, version: Version, lookup: PathLookup) -> None:
+    """Refuse to uncover a version that is older than the principal's grant, as a replaced null marker could."""
+    chain = lookup.access.whole_chain
+    if (earlier := without_later_grants(command.principal, chain, version.at)) is chain:
+        return
+    access = access_as_live(command.principal, earlier, version.as_inode())
+    if access is None or not access.may_delete():
+        raise PermissionDenied(f"restoring a version of {command.path} from before your grant needs manage")
 
 
 def _check_not_locked(command: DeleteObject, file: Inode) -> None:

@@ -44,10 +44,12 @@ from callfs.metadata.storage.policy import NO_POLICY, policy_of, with_policy
 from callfs.metadata.storage.topology import NO_TOPOLOGY, topology_of
 from callfs.metadata.system_attributes import (
     INHERITED_STORAGE,
+    NONCURRENT_SINCE,
     RETAINED,
     STORED,
     Trait,
     names_with,
+    with_attribute,
 )
 from callfs.model import FIRM_ID, HISTORY_ID, Inode
 from callfs.permissions import OTHERS_MAY_READ
@@ -167,6 +169,7 @@ def demote_version(facts: Facts, at: int, actor: Actor, item: Inode, ancestors: 
     retained = retained_of(item)
     former = replace(item, id=retained.file_id, path=retained.path)
     former = with_new_period(former, retained.at, at)  # it has not been the content of its path since then
+    former = with_attribute(former, NONCURRENT_SINCE, str(retained.at))
     deleted, index = _as_item(facts, former, item.id, ancestors, rule_of(ancestors, at), Kind.DELETED, at, actor)
     moved = changes.record(facts, ChangeKind.MOVE, at, actor.user, (item, ()), (deleted, ()))
     return [ChangeInode(deleted), *drop_version(retained.path, retained.position), *index, *moved]

@@ -45,6 +45,7 @@ class SetAccess(Command[Inode], omit_defaults=True, frozen=True, kw_only=True, t
     :param inherit_others_may_create: whether to remove the directory's own value.
     :param managers_may_publish: the value of ``s3.managers_may_publish``, if ``anyone`` gets a grant.
     :param ends_publication: whether to end a bucket's policy and its ACL, and the ACLs of its objects.
+    :param records_time: whether new grants get the command's time.
     :raises callfs.errors.FileNotFound: the path does not exist.
     :raises callfs.errors.NotADirectory: the path is a file.
     :raises callfs.errors.PermissionDenied: the principal does not manage the directory, or may not publish it.
@@ -59,6 +60,7 @@ class SetAccess(Command[Inode], omit_defaults=True, frozen=True, kw_only=True, t
     inherit_others_may_create: bool = False
     managers_may_publish: bool = False
     ends_publication: bool = False
+    records_time: bool = True
 
     def locks(self) -> tuple[str, ...]:
         return (self.path, *(f"grants of {subject}" for subject in {*self.grants, USER + self.principal.user}))
@@ -126,9 +128,12 @@ def _changed(command: SetAccess, old: DirectoryAccess, access: Access) -> Direct
     grants = {subject: level for subject, level in (old.grants | own | command.grants).items() if level}
     if len(grants) > MAX_GRANTS_PER_DIRECTORY:
         raise BadRequest(f"a directory can have at most {MAX_GRANTS_PER_DIRECTORY} grants; use a group instead")
-    return DirectoryAccess(
-        grants, others_may_create if command.others_may_create is None else command.others_may_create
-    )
+    granted_at = {subject: at for subject, at in old.granted_at.items() if subject in grants}
+    if command.records_time:
+        granted_at |= {subject: command.at for subject in grants if subject not in old.grants}
+    if command.others_may_create is not None:
+        others_may_create = command.others_may_create
+    return DirectoryAccess(grants, others_may_create, granted_at)
 
 
 def blocking_flag(chain: Sequence[Inode]) -> str | None:

@@ -427,6 +427,9 @@ def _updated_inode(command: Move, inode: Inode, parent_id: str) -> Inode:
         ctime=command.at,
         generation=inode.generation + 1,
     )
+    if inode.is_directory and is_private(updated.mode) != is_private(inode.mode):
+        closed_at = str(command.at) if is_private(updated.mode) else None
+        updated = system_attributes.with_attribute(updated, system_attributes.CLOSED_AT, closed_at)
     return charged_after_move(command, inode, updated)
 
 

@@ -1,6 +1,5 @@
 // Creates, lists and revokes share links.
 
-import { session } from "../account/session.js";
 import { call, get, urlOf } from "../common/api.js";
 import { confirm, showDialog } from "../common/dialogs.js";
 import { countText, dateText } from "../common/format.js";
@@ -29,14 +28,21 @@ function usesText({ uses, max_uses: max }) {
 
 const purposeText = (link) => `${link.kind === "upload" ? "Uploads" : "Downloads"}${link.has_password ? ", with a password" : ""}${link.include_private ? ", including private items" : ""}`;
 const expiryText = (link) => dateText(link.expires_at, true);
-const SUMMARY = ["Your links", (link) => html`${purposeText(link)}<small>${usesText(link)}, until ${expiryText(link)}</small>`];
+const targetText = (link) => link.path ?? link.deleted_path ?? (link.within ? `A hidden item in ${link.within}` : "Deleted or no longer accessible");
+const stateText = (link) => (link.deleted_path ? "In the trash" : link.suspended && "Suspended");
 
-const useLinks = (all) => usePages((cursor) => urlOf("", { all, cursor, limit: 1000 }, "links"), "links", [all]);
+function summary(link, entry) {
+  const creator = !link.own && `By ${personText(link.created_by)}`;
+  const notes = [link.path !== entry.path && targetText(link), creator, stateText(link)].filter(Boolean);
+  return html`${purposeText(link)}<small>${usesText(link)}, until ${expiryText(link)}</small>${notes.length > 0 && html`<small>${notes.join(" · ")}</small>`}`;
+}
+
+const useLinks = (all, path) => usePages((cursor) => urlOf("", { all, path, cursor, limit: 1000 }, "links"), "links", [all, path]);
 
 /** Return the set of paths that the user's links lead to. Of very many links, those that expire first count. */
 export function useLinkedPaths() {
   const { data, reload } = useLoad(async (signal) => {
-    const { links } = await get(urlOf("", { limit: MAX_MARKED_LINKS }, "links"), signal);
+    const { links } = await get(urlOf("", { own: true, limit: MAX_MARKED_LINKS }, "links"), signal);
     return new Set(links.map(({ path }) => path));
   });
   useEvent("change", reload, modified);
@@ -60,18 +66,18 @@ function LinkTable({ links, columns, onRevoked, empty }) {
     if (await confirm("Revoke this link?", text, "Revoke", () => call("DELETE", `links/${link.id}`))) onRevoked();
   }
   const buttons = (link) => html`
-    ${link.path !== null && link.created_by === session.value.me?.user && html`<${Action} run=${() => showAddress(link)}>Copy link<//>`}
+    ${link.own && !link.suspended && html`<${Action} run=${() => showAddress(link)}>Copy link<//>`}
     <${Action} class="danger" run=${() => revoke(link)}>Revoke<//>
   `;
   const all = [...columns, ["", buttons]];
   return html`<${Table} label="Links" columns=${all} rows=${links} keyOf=${(link) => link.id} empty=${empty} />`;
 }
 
-/** The caller's usable links, or with `all` those of every user. */
+/** The caller's links and those into the folders that they manage, or with `all` those of every user. */
 export function LinkList({ all = false }) {
   const result = useLinks(all);
-  const columns = [["Item", (link) => link.path ?? (link.deleted_path ? html`${link.deleted_path}<small>In the trash</small>` : "Deleted or no longer accessible")]];
-  if (all) columns.push(["Created by", (link) => personText(link.created_by)]);
+  const columns = [["Item", (link) => html`${targetText(link)}${stateText(link) && html`<small>${stateText(link)}</small>`}`]];
+  if (all || result.data?.some((link) => !link.own)) columns.push(["Created by", (link) => personText(link.created_by)]);
   columns.push(["Allows", purposeText], ["Uses", usesText], ["Expires", expiryText]);
   const empty = html`<${Empty} icon="link" title="No links">To send something to a person without an account, choose Share in its menu.<//>`;
   return html`
@@ -94,13 +100,13 @@ function confirmExtent(path, includesPrivate) {
   return confirm("Link to a whole home folder?", text, "Create link");
 }
 
-/** A form for a new link to an entry, and the caller's existing links to it. */
+/** A form for a new link to an entry, the caller's links to it, and the links of others to and into it if the caller manages it. */
 export function EntryLinks({ entry, onChanged }) {
   const [created, setCreated] = useState();
   const [kind, setKind] = useState("download");
-  const result = useLinks(false);
+  const result = useLinks(false, entry.path);
   const showsFolder = entry.type === "directory" && kind === "download";
-  const existing = result.data?.filter((link) => link.path === entry.path) ?? [];
+  const existing = result.data?.filter((link) => link.path === entry.path || !link.own) ?? [];
   const canWrite = entry.actions.includes("write");
   const lifetimes = LIFETIMES.filter(([seconds]) => canWrite || seconds <= DAY);
   const uses = USES.filter(([count]) => canWrite || count !== UNLIMITED);
@@ -140,6 +146,6 @@ export function EntryLinks({ entry, onChanged }) {
             ${showsFolder && html`<${Check} name="includesPrivate" label="Include my private items in this folder" />`}
           <//>
         `}
-    ${existing.length > 0 && html`<${LinkTable} links=${existing} columns=${[SUMMARY]} onRevoked=${onRevoked} />`}
+    ${existing.length > 0 && html`<${LinkTable} links=${existing} columns=${[[existing.every((link) => link.own) ? "Your links" : "Links", (link) => summary(link, entry)]]} onRevoked=${onRevoked} />`}
   `;
 }

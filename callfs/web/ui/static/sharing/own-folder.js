@@ -63,7 +63,7 @@ export async function ownFolderOf(path) {
   const isShared = access.grants.some(({ directory, subject }) => directory === folder && subject !== `user:${access.owner}`);
   if (!isUsual && !isShared) return null;
   if (await has(folder, "directories", {}, (entry) => entry.path !== path)) return null;
-  // A grant also opens the folder's trash, and the versions that were private while the file was hidden there.
+  // A grant of manage also opens the folder's trash, and the versions that were private while the file was hidden there.
   if (await has(folder, "history", { recursive: true }, (item) => !isShared || item.path !== path || item.kind !== "overwritten")) return null;
   return { path: folder, isUsual, isShared, isPrivate: access.private.some((each) => each.path === folder) };
 }
