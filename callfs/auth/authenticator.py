@@ -12,7 +12,7 @@ A stored key is found by the ID that it contains, through the cache in :mod:`cal
 import hashlib
 import hmac
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Protocol
 
 from msgspec import Struct
@@ -20,9 +20,11 @@ from msgspec.structs import replace
 
 from callfs.auth import token_format
 from callfs.auth.browser_session import BrowserSessions, StoredKeyCookie, stored_key_cookie
+from callfs.auth.printed_guard import PrintedGuard, is_local
 from callfs.auth.rate_limit import RateLimiter, client_key
 from callfs.auth.root_password import RootPassword
 from callfs.auth.signing_secrets import SigningSecrets
+from callfs.config.printed_secrets import PRINTED_SECRETS
 from callfs.errors import AuthenticationFailed, RateLimited
 from callfs.fs.accounts.lookups import KeyLookups
 from callfs.fs.accounts.s3_keys import stored_key_id
@@ -49,6 +51,8 @@ class ApiKeys:
     :param internal_secrets: the secrets that peers send. Each authenticates as the user ``internal-proxy``.
     :ivar counts: the number of keys of each user.
     :ivar sessions: the browser sessions derived from these keys.
+    :ivar remote_sessions: those that are not derived from a printed key, which anyone could forge.
+    :ivar printed: confines the printed keys and secrets.
     :ivar signing: the secrets for S3 signatures and tokens.
     """
 
@@ -61,6 +65,8 @@ class ApiKeys:
     ) -> None:
         self._keyed_hasher = hashlib.blake2b(key=pepper, digest_size=32)
         self.sessions = BrowserSessions()
+        self.remote_sessions = self.sessions
+        self.printed = PrintedGuard()
         self.signing = SigningSecrets()
         self.replace(users, admins, internal_secrets)
 
@@ -85,9 +91,14 @@ class ApiKeys:
         self.counts = Counter(user for user, _ in named)
         self._internal = internal | {self._digest(token): INTERNAL for token in node_tokens}
         self._principals = principals | internal
-        self.sessions.replace(
-            session_secrets, [(Principal(user, user in administrators), key) for user, key in named]
-        )
+        readers = [(Principal(user, user in administrators), key) for user, key in named]
+        self.sessions.replace(session_secrets, readers)
+        self.remote_sessions = self.sessions
+        if any(key in PRINTED_SECRETS for _, key in readers):
+            self.remote_sessions = BrowserSessions()
+            self.remote_sessions.replace(
+                session_secrets, [each for each in readers if each[1] not in PRINTED_SECRETS]
+            )
 
     def principal(self, key: str) -> Principal | None:
         """Return the owner of a key, or ``None``. An internal secret belongs to ``internal-proxy``."""
@@ -136,6 +147,9 @@ class Authenticator:
     :class:`callfs.errors.MetadataUnavailable` if they need an account that cannot be read at the moment. The
     methods whose names start with ``cached`` accept the same credentials, but never wait or count a failure.
 
+    A parameter ``headers`` has the lowercase names of a request's headers. A printed secret is refused with
+    :class:`AuthenticationFailed` unless they and the address show a local client; see :class:`PrintedGuard`.
+
     :param keys: the accepted keys, updated in place when the configuration is reloaded.
     :param now: returns the current wall-clock timestamp.
     :param users: the accounts in the metadata store.
@@ -160,6 +174,7 @@ class Authenticator:
         note_use: Callable[[Principal], None] = lambda _: None,
     ) -> None:
         self._keys = keys
+        self.printed = keys.printed
         self._root = root
         self.note_use = note_use
         self._now = now
@@ -171,7 +186,12 @@ class Authenticator:
         self._tokens: dict[str, _VerifiedToken] = {}
 
     async def authenticate(
-        self, key: str, client_address: str | None, internal: bool = False, needs_account: bool = True
+        self,
+        key: str,
+        client_address: str | None,
+        internal: bool = False,
+        needs_account: bool = True,
+        headers: Collection[str] = (),
     ) -> Principal:
         """
         Return the owner of an API key or internal secret.
@@ -183,6 +203,10 @@ class Authenticator:
         """
         principal = self._keys.internal_principal(key) if internal else self._keys.principal(key)
         if principal is not None and (client_address is None or self.is_open_to(principal.user, client_address)):
+            if client_address is not None and principal is INTERNAL:
+                await self.printed.check_internal(key, client_address, headers)
+            elif client_address is not None:
+                self.printed.check(key, client_address, headers)
             # The result must not depend on the cache, because it is compared with that of a second call.
             if not needs_account:
                 return principal
@@ -196,11 +220,13 @@ class Authenticator:
             self.note_use(principal)
         return principal
 
-    def cached_owner(self, key: str, client_address: str) -> Principal | None:
+    def cached_owner(self, key: str, client_address: str, headers: Collection[str] = ()) -> Principal | None:
         """Return the result of :meth:`authenticate` for a user's valid key, unless that needs the store."""
         principal = self._keys.principal(key)
         if principal is not None:
-            is_open = self.is_open_to(principal.user, client_address)
+            is_open = self.is_open_to(principal.user, client_address) and self.printed.allows(
+                key, client_address, headers
+            )
             return self._users.cached_principal(principal.user) if is_open else None
         key_id = key_id_of(key)
         credential = None if key_id is None else self._users.cached_credential(key_id)
@@ -281,9 +307,11 @@ class Authenticator:
             "'callfs key create --signing'"
         )
 
-    async def verify_session(self, cookies: Sequence[str], client_address: str) -> Principal | None:
+    async def verify_session(
+        self, cookies: Sequence[str], client_address: str, headers: Collection[str] = ()
+    ) -> Principal | None:
         """Return the principal of a valid session cookie among these values, or ``None``."""
-        reader = self._keys.sessions.principal(cookies, self._now())
+        reader = self._configured_reader(cookies, client_address, headers)
         if reader is not None:
             return await self._with_account(reader)
         cookie = stored_key_cookie(cookies, self._now())
@@ -297,13 +325,23 @@ class Authenticator:
             self.count_failure(client_address)
         return reader
 
-    def cached_reader(self, cookies: Sequence[str]) -> Principal | None:
+    def cached_reader(
+        self, cookies: Sequence[str], client_address: str, headers: Collection[str] = ()
+    ) -> Principal | None:
         """Return the result of :meth:`verify_session` for a valid cookie, unless that needs the store."""
-        reader = self._keys.sessions.principal(cookies, self._now())
+        reader = self._configured_reader(cookies, client_address, headers)
         if reader is not None:
             return self._users.cached_principal(reader.user)
         cookie = stored_key_cookie(cookies, self._now())
         return None if cookie is None else self._session_owner(cookie, self._users.cached_credential(cookie.key_id))
+
+    def _configured_reader(
+        self, cookies: Sequence[str], client_address: str, headers: Collection[str]
+    ) -> Principal | None:
+        sessions = self._keys.remote_sessions
+        if sessions is not self._keys.sessions and is_local(client_address, headers):
+            sessions = self._keys.sessions
+        return sessions.principal(cookies, self._now())
 
     def _session_owner(self, cookie: StoredKeyCookie, credential: Credential | None) -> Principal | None:
         if credential is None or not self._keys.sessions.is_signed(cookie, credential.key.valid_digests(self._now)):
@@ -311,7 +349,9 @@ class Authenticator:
         self.note_use(credential.principal)
         return credential.principal
 
-    async def verify_key(self, user: str, key: str, client_address: str) -> Principal | None:
+    async def verify_key(
+        self, user: str, key: str, client_address: str, headers: Collection[str] = ()
+    ) -> Principal | None:
         """
         Return the owner of a key that was sent with a user ID, or ``None`` if either is wrong.
 
@@ -323,6 +363,7 @@ class Authenticator:
                 self.note_use(principal)
                 return principal
             if self.is_open_to(principal.user, client_address):
+                self.printed.check(key, client_address, headers)
                 return await self._with_account(principal)
         if key:
             self.count_failure(client_address)
@@ -332,7 +373,8 @@ class Authenticator:
         """
         Return the principal of an S3 access key ID and the secrets that it may sign with, or ``None``.
 
-        The caller verifies the signature, asks :meth:`is_open_to`, and reports a failure to :meth:`count_failure`.
+        The caller verifies the signature, asks :meth:`is_open_to` and ``printed``, and reports a failure to
+        :meth:`count_failure`.
         """
         signing = self._keys.signing
         if secrets := signing.of_user(access_key):

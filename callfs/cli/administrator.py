@@ -135,7 +135,9 @@ def local_client(config: Config, timeout_seconds: float | None = None) -> Iterat
     with administrator_client(config, timeout_seconds) as client:
         try:
             yield client
-        except AuthenticationFailed:
+        except AuthenticationFailed as error:
+            if "auth.internal_proxy_secret" in str(error):
+                raise CallFSError(str(error)) from None  # it has its own advice
             raise CallFSError(
                 f"the daemon at {client.url} does not use this configuration; select its file with -c"
             ) from None

@@ -111,7 +111,8 @@ class DaemonClient:
         error = parse_error_response(status, reason, {}, body)
         if not error.code:
             return DaemonFailure(f"{self.url} responded with {status} {reason}; check that it is a CallFS daemon")
-        if isinstance(error, AuthenticationFailed):
+        # A refusal that names the setting has its own advice.
+        if isinstance(error, AuthenticationFailed) and "auth.internal_proxy_secret" not in str(error):
             other_cause = "" if self._token_for is None else f"is not {self._token_for}, or "
             return DaemonFailure(
                 f"the daemon at {self.url} {other_cause}uses a different internal secret; "

@@ -17,6 +17,7 @@ locations, suggests keys, reads secrets from files and keeps them out of all out
 ``scalars.py``       Scalar value types: numbers, durations, text, paths, addresses
 ``addresses.py``     Parses addresses and URLs
 ``secret.py``        Keeps secrets out of all output
+``printed_secrets``  The secrets of the printed example, which everybody knows
 ``node_token.py``    Derives a token for one node from the internal secret
 ``rules.py``         Cross-key validation, and warnings about options that have no effect
 ``budget.py``        Divides a node's memory among its processes and their work

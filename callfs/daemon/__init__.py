@@ -21,6 +21,7 @@ The server process, which builds a node from the configuration, starts it and st
 ``startup_checks.py``     Checks that metadata store, data directory and bucket belong together
 ``root_user.py``          Checks that the root user does not take over another user's name
 ``admission.py``          Admits the configured users once the store has recognized them
+``peer_addresses.py``     Builds the lookups of the addresses that may send a printed secret
 ``initial_buckets.py``    Creates the buckets of ``s3.buckets``
 ``listen.py``             Listens on the configured addresses, and advertises the HTTP/3 port
 ``readiness.py``          Readiness checks for ``/health/ready``

@@ -3,6 +3,7 @@
 from callfs.auth.authenticator import INTERNAL, ApiKeys
 from callfs.auth.root_password import RootPassword
 from callfs.config.node_token import node_token
+from callfs.config.printed_secrets import INTERNAL_SECRET, printed_settings
 from callfs.config.schema import Config
 from callfs.config.secret import Secret
 from callfs.fs.users import Users
@@ -72,6 +73,12 @@ def load_keys(keys: ApiKeys, config: Config) -> None:
         encode_secrets(auth.single_use_link_secret),
         [node_token(secret, config.instance_discovery.instance_id) for secret in auth.internal_proxy_secret],
     )
+    # A printed value can also be the link secret, which no client sends. The first setting is the one to name.
+    printed = {secret: setting for setting, secret in reversed(list(printed_settings(auth)))}
+    for secret in auth.internal_proxy_secret:
+        if secret.reveal() in printed:
+            printed[node_token(secret, config.instance_discovery.instance_id)] = INTERNAL_SECRET
+    keys.printed.settings = printed
     keys.signing.replace(users, encode_secrets(auth.key_secret))
 
 

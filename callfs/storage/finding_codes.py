@@ -133,6 +133,7 @@ class Code(StrEnum):
 
     # Configuration
     CONFIGURATION_WARNING = "configuration_warning", "The configuration needs a correction."
+    SECRET_PUBLISHED = "secret_published", "A key or secret was copied from the printed example."
     CONFIGURATION_DOUBT = "configuration_doubt", "A setting is valid, but may be a mistake."
     TRIAL = "trial", "The server is a trial of a restore."
     CONVERSION_UNFINISHED = "conversion_unfinished", "The conversion to a cluster was interrupted."
@@ -206,6 +207,7 @@ class Kind(StrEnum):
     FIRM_RETENTION = "firm_retention", "firm retention"
     FIRM_DIRECTORY = "firm_directory", "firm retention of {name}"
     CONFIGURATION = "configuration", "configuration"
+    SECRETS = "secrets", "secrets"
     CERTIFICATE = "certificate", "{name}"
     ACME = "acme", "server.acme_domains"
     ENCRYPTION = "encryption", "encryption"

@@ -52,7 +52,7 @@ class RequestAuthenticator:
         authenticator, internal = self._authenticator, access.is_internal
         if "cookie" in head.headers and not internal and may_read_by_cookie(head):
             cookies = cookie_values(head.headers["cookie"], cookie_name(head.host, secure))
-            if (reader := await authenticator.verify_session(cookies, client_address)) is not None:
+            if (reader := await authenticator.verify_session(cookies, client_address, head.headers)) is not None:
                 return reader
         authorization = head.headers.get("authorization")
         if authorization is None:
@@ -62,7 +62,9 @@ class RequestAuthenticator:
             if has_key(authorization):
                 authenticator.count_failure(client_address, internal)
             raise AuthenticationFailed(_describe_malformed(authorization))
-        principal = await authenticator.authenticate(key, client_address, internal, self._needs_account(head))
+        principal = await authenticator.authenticate(
+            key, client_address, internal, self._needs_account(head), head.headers
+        )
         if access is Access.PEER:
             _check_format(head.headers.get(FORMAT_HEADER.lower(), ""))
         return principal
@@ -71,10 +73,10 @@ class RequestAuthenticator:
         """Return the result of :meth:`authenticate` for a read of a file, unless it would wait or fail."""
         if (authorization := head.headers.get("authorization")) is not None:
             key = bearer_token(authorization)
-            return None if key is None else self._authenticator.cached_owner(key, client_address)
+            return None if key is None else self._authenticator.cached_owner(key, client_address, head.headers)
         if "cookie" in head.headers and may_read_by_cookie(head):
             cookies = cookie_values(head.headers["cookie"], cookie_name(head.host, secure))
-            return self._authenticator.cached_reader(cookies)
+            return self._authenticator.cached_reader(cookies, client_address, head.headers)
         return None
 
     async def reauthenticate(self, authorization: str | None) -> Principal:

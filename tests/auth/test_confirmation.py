@@ -5,6 +5,7 @@ from unittest import mock
 
 from msgspec.structs import replace
 
+from callfs.auth.printed_guard import PrintedGuard
 from callfs.auth.signing_secrets import SigningSecrets
 from callfs.errors import AuthenticationFailed, BadRequest, NotFound, PermissionDenied, RateLimited
 from callfs.fs.accounts.keys import SessionTerms
@@ -32,7 +33,7 @@ def request(credential, **body):
 class TestConfirmation(SignInCase):
     async def setUp(self):
         await super().setUp()
-        self.passwords = PasswordResource(self.filesystem, QuickPasswords(), self.nodes[0])
+        self.passwords = PasswordResource(self.filesystem, QuickPasswords(), self.nodes[0], PrintedGuard())
 
     def confirm(self, session, password=PASSWORD, **fields):
         return self.passwords.confirm(request(session, password=password, **fields))

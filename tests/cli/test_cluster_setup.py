@@ -3,6 +3,7 @@
 import errno
 import fcntl
 import os
+import re
 import shutil
 import signal
 import sqlite3
@@ -12,6 +13,7 @@ import sys
 import tempfile
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
+from http.client import HTTPSConnection
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from json import dumps
 from pathlib import Path
@@ -35,6 +37,7 @@ from callfs.config.schema import VALUE_TYPES
 from callfs.config.shared import SHARED_KEYS
 from tests.support.disk_calls import DiskCalls
 from tests.support.forking import begin, child_environment
+from tests.support.minimal import PRINTED_INTERNAL
 from tests.support.ports import free_port
 from tests.support.waiting import eventually
 
@@ -577,3 +580,18 @@ def test_a_root_user_cannot_replace_a_stored_user(node):
         assert callfs("user", "add", "dora", "-c", node.file).exit_code == 0
     with node.running("server", "-c", node.file, until="is a stored user", CALLFS_ROOT_USER="dora", **variables):
         assert '"event":"ready"' not in node.log.read_text()
+
+
+def test_a_token_from_the_printed_secret_works_only_locally(node):
+    def enroll(headers):
+        with closing(HTTPSConnection(node.url[8:], context=unverified)) as member:
+            member.request("POST", "/v1/internal/raft/enroll", dumps({"token": node.token()}), headers)
+            response = member.getresponse()
+            return response.status, b"ca_key" in response.read()
+
+    unverified = ssl.create_default_context()
+    unverified.check_hostname, unverified.verify_mode = False, ssl.CERT_NONE
+    callfs("config", "init", "--directory", node.directory)
+    node.file.write_text(re.sub(r"(internal_proxy_secret:).*", rf"\1 {PRINTED_INTERNAL}", node.file.read_text()))
+    with node.running("cluster", "init", *node.options):
+        assert [enroll(each) for each in ({}, {"X-Forwarded-For": "192.0.2.1"})] == [(200, True), (401, False)]

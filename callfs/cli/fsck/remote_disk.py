@@ -16,9 +16,11 @@ from typing import Annotated, Any
 import click
 import msgspec
 
+from callfs.auth.printed_guard import is_local
 from callfs.cli.connect import connect
 from callfs.client.daemon import DaemonFailure
 from callfs.config.addresses import tcp_address
+from callfs.config.printed_secrets import INTERNAL_SECRET, PRINTED_SECRETS, refusal_text
 from callfs.config.schema import Config
 from callfs.encryption.keys import Fingerprints
 from callfs.errors import KeyUnavailable, StartupError
@@ -91,6 +93,7 @@ def serve_disk(config: Config, disk: LocalDisk) -> None:
     :raises CommandFailed: the configured address or certificate is unusable.
     """
     accepted = [f"Bearer {secret.reveal()}".encode() for secret in config.auth.internal_proxy_secret]
+    printed = [f"Bearer {secret}".encode() for secret in PRINTED_SECRETS]
     finished = threading.Event()
 
     class Handler(BaseHTTPRequestHandler):
@@ -102,6 +105,8 @@ def serve_disk(config: Config, disk: LocalDisk) -> None:
             body = self.rfile.read(min(int(length), _MAX_REQUEST_BYTES)) if length.isdecimal() else b""
             if not any(hmac.compare_digest(given, each) for each in accepted):
                 self._send(401, {"code": "AUTHENTICATION_FAILED", "message": "the internal secret is required"})
+            elif given in printed and not is_local(self.client_address[0], map(str.lower, self.headers)):
+                self._send(401, {"code": "AUTHENTICATION_FAILED", "message": refusal_text(INTERNAL_SECRET)})
             elif self.path != _ROUTE:
                 self._send(503, {"code": "SERVICE_UNAVAILABLE", "message": "this node's metadata is being rebuilt"})
             else:

@@ -9,10 +9,12 @@ from urllib.parse import urlsplit
 from callfs.auth.attempts import Attempts
 from callfs.auth.authenticator import PEPPER_BYTES, ApiKeys, Authenticator
 from callfs.auth.passwords import Passwords
+from callfs.auth.printed_guard import PrintedGuard
 from callfs.auth.rate_limit import RateLimiter
 from callfs.auth.root_password import RootPassword
 from callfs.config.schema import Config
 from callfs.daemon.layers.runtime import Runtime
+from callfs.daemon.peer_addresses import build_peer_addresses
 from callfs.daemon.process import CLOCK, node_budget
 from callfs.daemon.settings import (
     load_keys,
@@ -45,7 +47,13 @@ class SignIn:
     """
 
     def __init__(
-        self, config: Config, reactor: Any, filesystem: Filesystem, storage: StorageContext, root: RootPassword
+        self,
+        config: Config,
+        reactor: Any,
+        filesystem: Filesystem,
+        storage: StorageContext,
+        root: RootPassword,
+        printed: PrintedGuard,
     ) -> None:
         self._reactor = reactor
         passwords = Passwords(
@@ -56,7 +64,7 @@ class SignIn:
         self._second_factors = filesystem.accounts.second_factors
         url = config.external_url
         self.resources = (
-            PasswordResource(filesystem, passwords, self._attempts),
+            PasswordResource(filesystem, passwords, self._attempts, printed),
             # A colon would end the issuer in an authenticator app's label.
             SecondFactorResource(
                 filesystem, self._attempts, root, (urlsplit(url).hostname or "").replace(":", "-")
@@ -106,6 +114,7 @@ def build_auth(config: Config, runtime: Runtime, storage: StorageContext, filesy
     """Build the authenticator with the keys and the root password of the configuration."""
     reactor, new_limiter, rates = runtime.reactor, runtime.processes.limiter, config.limits
     keys = ApiKeys(secrets.token_bytes(PEPPER_BYTES), {})
+    keys.printed.peers = build_peer_addresses(config, reactor, storage.metadata)
     load_keys(keys, config)
     limits = RateLimits(
         generate=new_limiter(rates.link_generate_rate, rates.link_generate_burst),
@@ -132,7 +141,7 @@ def build_auth(config: Config, runtime: Runtime, storage: StorageContext, filesy
         limits=limits,
         authenticator=authenticator,
         credentials=RequestAuthenticator(authenticator, needs_account),
-        sign_in=SignIn(config, reactor, filesystem, storage, root_password),
+        sign_in=SignIn(config, reactor, filesystem, storage, root_password, keys.printed),
     )
 
 

@@ -92,7 +92,7 @@ def build_protocols(
     host_keys = _build_host_keys(config, filesystem)
     public_keys = None if host_keys is None else host_keys.public_keys
     render = processes.metrics_renderer(runtime.metrics)
-    enrollment = EnrollmentResource(config, CLOCK.for_credentials)
+    enrollment = EnrollmentResource(config, CLOCK.for_credentials, auth.keys.printed)
     resources = [
         *client_resources(
             config, runtime, adapters, storage, filesystem, jobs, auth, readiness, render, public_keys

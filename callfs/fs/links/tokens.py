@@ -72,7 +72,9 @@ class LinkTokens:
 
     def unlock_token(self, random: bytes, link: Link) -> str:
         """Return the token that a browser stores after submitting a link's password. It expires with the link."""
-        return _encode(hmac.digest(self._secrets[0], _UNLOCK_DOMAIN + random + link.token_hash, "sha256"))
+        # The link's holder knows the rest, so the password's salted hash must protect it if the secret is known.
+        message = _UNLOCK_DOMAIN + random + link.token_hash + (link.terms.password or "").encode()
+        return _encode(hmac.digest(self._secrets[0], message, "sha256"))
 
     def is_unlocked(self, random: bytes, link: Link, presented: str) -> bool:
         """Return whether the presented unlock token is valid for the link."""

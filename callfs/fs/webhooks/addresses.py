@@ -81,6 +81,16 @@ class _Resolution:
             self.done.callback(self._addresses)
 
 
+async def resolve_host(reactor: IReactorPluggableNameResolver, host: str) -> list[Address]:
+    """Return all addresses of a name or an IP address. An unknown name has none."""
+    try:
+        return [_parse(host)]
+    except ValueError:
+        resolution = _Resolution()
+        reactor.nameResolver.resolveHostName(resolution, host)
+        return await resolution.done
+
+
 class AddressGuard:
     """
     A resolver that returns only the addresses that webhooks may be sent to.
@@ -100,12 +110,7 @@ class AddressGuard:
         :raises DNSLookupError: the name has no address.
         :raises AddressRefused: none of its addresses is allowed.
         """
-        try:
-            found = [_parse(host)]
-        except ValueError:
-            resolution = _Resolution()
-            self._reactor.nameResolver.resolveHostName(resolution, host)
-            found = await resolution.done
+        found = await resolve_host(self._reactor, host)
         if not found:
             raise DNSLookupError(host)
         allowed = [address for address in found if is_allowed(address, self.allowed_networks)]

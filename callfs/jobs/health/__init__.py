@@ -19,6 +19,7 @@ the daemon is down, the commands run the checks of the machine in their own proc
 - ``machine``: checks of a node's directories, certificates and limits
 - ``fallbacks``: the optimizations and protections that the daemon runs without
 - ``sandbox_probe``: its child process, which tries the system calls in the daemon's sandbox
+- ``printed_secrets``: the secrets that were copied from the printed example
 - ``conversion``: notices an interrupted conversion to a cluster
 - ``rejected_members``: the Raft members whose disk was replaced or rolled back
 - ``encryption``: the check of the key file

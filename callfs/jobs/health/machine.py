@@ -17,6 +17,7 @@ from callfs.errors import EMPTYING_DESTROYS
 from callfs.jobs.health.acme import AcmeState, check_acme
 from callfs.jobs.health.arrays import check_arrays, has_redundant_data
 from callfs.jobs.health.offsite import check_offsite
+from callfs.jobs.health.printed_secrets import check_printed_secrets
 from callfs.jobs.health.second_copy import check_second_copies
 from callfs.jobs.health.trial import check_trial
 from callfs.runtime.copy_on_write import btrfs_of, has_no_cow
@@ -44,6 +45,7 @@ def check_machine(config: Config, pid: int | None, acme: AcmeState | None = None
     """
     return [
         *check_trial(config),
+        *check_printed_secrets(config),
         *check_directories(config),
         *check_arrays(_directories(config)),
         *check_copy_on_write(config),

@@ -7,6 +7,7 @@ from pathlib import Path
 from klein import Klein
 from twisted.logger import Logger
 
+from callfs.auth.printed_guard import PrintedGuard
 from callfs.cluster.join_token import JoinToken
 from callfs.config.files import read_text
 from callfs.config.schema import Config
@@ -34,12 +35,14 @@ class EnrollmentResource:
     :ivar config: the node's configuration. A reload replaces it.
     :ivar given_keys: the settings that had a source at startup.
     :param now: returns the current timestamp.
+    :param printed: refuses the tokens that anyone could have signed.
     """
 
     router = Klein()
     _log = Logger()
 
-    def __init__(self, config: Config, now: Callable[[], int]) -> None:
+    def __init__(self, config: Config, now: Callable[[], int], printed: PrintedGuard) -> None:
+        self._printed = printed
         self.config = config
         self.given_keys: Container[str] = ()
         self._now = now
@@ -57,9 +60,12 @@ class EnrollmentResource:
         if not request.secure:
             raise PermissionDenied("joining needs HTTPS; use the URL that 'callfs cluster token' prints")
         token = JoinToken.parse((await read_json(request, _EnrollBody)).token)
-        secrets = (secret.reveal() for secret in self.config.auth.internal_proxy_secret)
+        secrets = [secret.reveal() for secret in self.config.auth.internal_proxy_secret]
         if token is None or not token.is_signed_by(secrets):
             raise PermissionDenied(f"the join token is not valid for this cluster; {_ADVICE}")
+        for secret in secrets:
+            if token.is_signed_by([secret]):
+                await self._printed.check_internal(secret, request.client_address, request.headers)
         if token.expires_at * 1_000_000 <= self._now():
             expiry = datetime.fromtimestamp(token.expires_at, UTC)
             raise PermissionDenied(f"the join token expired at {expiry:%Y-%m-%d %H:%M:%S} UTC; {_ADVICE}")

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from callfs.auth.attempts import Attempts
 from callfs.auth.passwords import MAX_LENGTH, MIN_LENGTH, Passwords
+from callfs.auth.printed_guard import PrintedGuard
 from callfs.errors import BadRequest, Conflict, PermissionDenied
 from callfs.fs.filesystem import Filesystem
 from callfs.metadata.accounts import Identity, User, is_session
@@ -68,7 +69,10 @@ class PasswordResource:
 
     router = Klein()
 
-    def __init__(self, filesystem: Filesystem, passwords: Passwords, attempts: Attempts) -> None:
+    def __init__(
+        self, filesystem: Filesystem, passwords: Passwords, attempts: Attempts, printed: PrintedGuard
+    ) -> None:
+        self._printed = printed
         self._accounts = filesystem.accounts
         self._passwords = passwords
         self._attempts = attempts
@@ -90,6 +94,8 @@ class PasswordResource:
     )
     async def sign_in(self, request: Request, body: _Credentials) -> Response:
         """Exchange a password for a session."""
+        # The root password is a key in the configuration.
+        self._printed.check(body.password, request.client_address, request.headers)
         terms = terms_of(request, body.stay_signed_in)
         session = await self._attempts.sign_in_with_password(terms, body.user, body.password, body.code)
         return session_response(request, session)

@@ -90,7 +90,10 @@ class WebdavFrontEnd(RestFrontEnd):
             )
         if credentials is None:
             raise NotSignedIn("sign in with your user ID as the name and your API key as the password")
-        principal = await self._authenticator.verify_key(*credentials, address)
+        try:
+            principal = await self._authenticator.verify_key(*credentials, address, incoming.head.headers)
+        except AuthenticationFailed as error:
+            raise NotSignedIn(error.message) from None
         if principal is None:
             raise NotSignedIn("incorrect user ID or API key; use an API key, not the password of the web UI")
         return principal

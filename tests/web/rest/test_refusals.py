@@ -4,6 +4,7 @@ from types import SimpleNamespace
 
 from msgspec.structs import replace
 
+from callfs.auth.printed_guard import PrintedGuard
 from callfs.errors import Conflict, PermissionDenied
 from callfs.model import Level, Principal
 from callfs.web.login.password_routes import PasswordResource
@@ -50,7 +51,7 @@ class TestSessions(EngineCase):
 
         user = (await self.filesystem.accounts.add("dora")).user
         self.patch(self.filesystem.accounts, "change", change)
-        resource = PasswordResource(self.filesystem, SimpleNamespace(hash=hashed), None)
+        resource = PasswordResource(self.filesystem, SimpleNamespace(hash=hashed), None, PrintedGuard())
         body = MemoryBody(b'{"password": "a long enough password"}')
         request = made_request("PUT", principal=Principal("dora"), captured={"name": "dora"}, body=body)
         await self.refused(Conflict, resource.set_password(request))

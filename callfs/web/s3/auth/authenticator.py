@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping
 from functools import partial
 
 from callfs.auth.authenticator import ANONYMOUS, Authenticator
+from callfs.errors import AuthenticationFailed
 from callfs.model import Principal
 from callfs.runtime.fair_queue import MAX_WAITING, FairQueue, Queues
 from callfs.runtime.requesters import current_client
@@ -180,6 +181,10 @@ class S3Authenticator:
         secret = _secret_of(claim, secrets)
         if secret is None or not self._authenticator.is_open_to(claim.access_key, incoming.client_address):
             return None
+        try:
+            self._authenticator.printed.check(secret, incoming.client_address, incoming.head.headers)
+        except AuthenticationFailed as error:
+            raise S3Error("AccessDenied", error.message, status=401) from None
         return secret
 
     async def _verify_again(self, access_key: str, secret: str, client_address: str) -> Principal:

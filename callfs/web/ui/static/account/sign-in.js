@@ -44,6 +44,9 @@ async function loadMethods() {
   return { hasPassword: refusal === null, needsHttps: refusal?.status === 403, provider: name };
 }
 
+/** Return whether a key was refused without advice. That for a published example names the setting to change. */
+const isWrongKey = (error) => error.status === 401 && !error.message.includes("published example");
+
 /** Extend the error of a refused sign-in if the name looks like a display name. */
 function withNameHint(error, user) {
   if (error.status !== 401 || !/[A-Z]|\P{ASCII}/u.test(user)) return error;
@@ -85,7 +88,7 @@ export function SignIn({ problem }) {
     }
   }
   const byKey = ({ key }) =>
-    signIn(key.trim(), stay).catch((error) => Promise.reject(error.status === 401 ? new Error("Invalid API key.") : error));
+    signIn(key.trim(), stay).catch((error) => Promise.reject(isWrongKey(error) ? new Error("Invalid API key.") : error));
 
   if (accepted) {
     return html`
