@@ -208,6 +208,33 @@ def test_a_removed_name_returns_only_on_request(node, admin):
         assert list(alex.list("/minutes")) == []
 
 
+def test_a_change_of_role_never_leaves_a_user_unrestricted_by_accident(admin):
+    admin.add_user("pia")
+    assert admin.set_user("pia", admin=True).is_admin
+    assert admin.set_user("pia", admin=False).is_restricted
+    admin.set_user("pia", admin=True)
+    assert not admin.set_user("pia", admin=False, restricted=False).is_restricted
+    assert not admin.set_user("pia", admin=False).is_restricted
+
+
+@pytest.mark.parametrize("is_running", [True, False])
+def test_removing_a_configured_user_deletes_their_keys(start_daemon, using, is_running):
+    node = start_daemon()
+    with Client(node.origin, node.keys["bob"]) as bob:
+        stored_key = bob.create_key().key
+    remove = f"user remove bob -c {node.config_path}"
+    if not is_running:
+        node.terminate()
+        assert "run 'callfs user remove bob' again" in run(remove).stderr
+        node.start()
+    assert "not deleted" not in run(remove).stderr
+    run(f"user add bob -c {node.config_path}", status=5)
+    node.terminate()
+    node.write_config()
+    node.start()
+    assert [using(node, key).get("/").status for key in (node.keys["bob"], stored_key)] == [200, 401]
+
+
 def test_a_rotation_says_when_the_previous_key_ends(node, admin):
     admin.add_user("rhea")
     assert "The previous key works until 20" in run(f"user rotate rhea -c {node.config_path}").stderr

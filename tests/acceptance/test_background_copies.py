@@ -30,5 +30,5 @@ def test_the_copies_of_a_removed_user_are_forgotten(start_daemon):
         with closing(Caller(daemon, "dana", admin.add_user("dana").key)) as dana:
             assert copies.copy(dana, "/home/dana/missing", "/home/dana/copy").status == 404
         admin.remove_user("dana")
-        with closing(Caller(daemon, "dana", admin.add_user("dana").key)) as dana:
+        with closing(Caller(daemon, "dana", admin.add_user("dana", reuse_name=True).key)) as dana:
             assert dana.request("GET", "/v1/copies").json()["items"] == []

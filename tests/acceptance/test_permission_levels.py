@@ -70,7 +70,7 @@ def team(tmp_path_factory):
     daemon = share.daemon()
     admin = daemon.client("carol")
     daemon.keys["rita"] = call(admin, "POST", "/v1/users", user="rita", is_restricted=True)["key"]
-    call(admin, "POST", "/v1/users", user="dave")
+    call(admin, "POST", "/v1/users", user="dave", is_restricted=False)
     call(admin, "POST", "/v1/groups", group="team", members=["rita"])
     admin.close()
     yield daemon

@@ -8,13 +8,12 @@ from callfs.client import Client
 from tests.acceptance.test_backup import command
 
 USERS = ("ann", "ben", "eve")
-RESTRICTED = {"auth": {"stored_users": True, "restrict_new_users": True}}
 
 
-def add_user(node, name):
+def add_user(node, name, **options):
     """Add a stored user, who must get a home."""
     with Client(node.origin, node.keys["carol"]) as admin:
-        user = admin.add_user(name)
+        user = admin.add_user(name, **options)
     assert user.home == f"/home/{name}", user.warning
     node.keys[name] = user.key
 
@@ -45,9 +44,9 @@ def is_hidden(node, user, path):
 
 @pytest.mark.parametrize("is_restricted", [True, False])
 def test_an_adoption(start_daemon, tmp_path, is_restricted):
-    node = start_daemon({"auth": {"stored_users": True, "restrict_new_users": is_restricted}})
+    node = start_daemon()
     for name in USERS:
-        add_user(node, name)
+        add_user(node, name, restricted=is_restricted)
     share(node, "/team", "ann", "ben")
     old = {"/team/plan": "ann", "/home/ben/deep/diary": "ben"}
     for path, user in old.items():
@@ -81,7 +80,7 @@ def test_an_adoption(start_daemon, tmp_path, is_restricted):
 
 
 def test_a_rebuild(start_daemon):
-    node = start_daemon(RESTRICTED)
+    node = start_daemon()
     for name in USERS:
         add_user(node, name)
     share(node, "/team", "ann", "ben")
@@ -96,7 +95,7 @@ def test_a_rebuild(start_daemon):
     assert node.fsck("--rebuild-metadata").returncode == 0
     node.start()
     for name in USERS:
-        add_user(node, name)
+        add_user(node, name, reuse_name=True)
 
     check_writers(node, files)
     assert all(is_hidden(node, "eve", path) for path in ("/team", "/customers", "/home/ann"))

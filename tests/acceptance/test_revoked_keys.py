@@ -46,7 +46,7 @@ def test_locks_names_and_quota_are_free_on_all_nodes(tmp_path):
 def test_parts_free_their_quota_and_a_legal_hold_stays(start_daemon):
     daemon = start_daemon(s3_settings({"server": {"workers": 2}, "s3": {"managers_may_lock": True}}))
     with Client(daemon.origin, daemon.keys["carol"]) as admin:
-        own_key = admin.add_user("dora", quota={"bytes": 1000}).key
+        own_key = admin.add_user("dora", restricted=False, quota={"bytes": 1000}).key
         lost = admin.create_key(user="dora", level="manage", s3=True)
         laptop, manager = s3_client(daemon, (lost.access_key_id, lost.key)), s3_client(daemon, "carol")
         laptop.create_bucket(Bucket="records", ObjectLockEnabledForBucket=True)

@@ -111,7 +111,7 @@ class Node:
         alice.change("/pub/blob.bin", headers={"Cache-Control": "max-age=60"}, tags={"a": "b"}, metadata={"c": "d"})
         alice.thumbnail("/pub/picture.jpg", 160)
         admin.add_user("guest", restricted=True)
-        admin.add_user("member")
+        admin.add_user("member", restricted=False)
         admin.add_to_group("team", ["member"])
         admin.set_grants("/guests", {"user:guest": "read"})
         admin.set_grants("/team", {"group:team": "read"})

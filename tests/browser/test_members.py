@@ -317,4 +317,5 @@ def test_the_administrator(blank, office, team):
     button(blank, "Add user").click()
     blank.get_by_label("User name").fill("alex")
     button(blank, "Add").click()
+    button(blank, "Reuse the name").click()
     expect(warnings).to_have_count(2)

@@ -73,12 +73,14 @@ def test_refused_users(daemon: Daemon) -> None:
     assert malformed.endswith("; run: callfs user add NAME --display-name 'Jörg'\n")
 
 
-def test_an_unnamed_key_is_left_to_its_owner(tmp_path: Path) -> None:
+def test_an_unnamed_key_is_left_to_its_owner(daemon: Daemon) -> None:
     """The commands name the line of auth.api_keys, and leave the file as it is."""
-    daemon = Daemon(tmp_path, {"auth": {"api_keys": ["a-key-that-is-long-enough"]}})
+    daemon.terminate()
+    daemon.write_config({"auth": {"api_keys": ["a-key-that-is-long-enough"]}})
+    daemon.start()
     before = daemon.config_path.read_bytes()
     for verb in ("rotate", "remove"):
-        message = command(daemon, "user", verb, "api-user-0", status=1).stderr
+        message = command(daemon, "user", verb, "api-user-0", status=5).stderr
         assert re.search(r"auth\.api_keys \(.*config\.yaml, line \d+\)", message)
     assert daemon.config_path.read_bytes() == before
 

@@ -60,7 +60,9 @@ def test_drop_in_files(machine):
 
 
 def test_users(server):
-    assert "frank" not in server.run(block("users", "callfs user add frank")).partition("USER")[2]
+    assert "frank" not in server.run(block("users", "callfs user remove frank")).partition("USER")[2]
+    assert "inherits the home /home/frank" in server.run(block("users", "--reuse-name"))
+    assert "The previous key works until" in server.run(block("users", "callfs user rotate bob"))
     assert "disabled" in server.run(block("users", "callfs user set bob"))
     assert "admin bob" in server.run(block("users", "callfs group add"))
     assert "CI job" in server.run(block("users", "callfs key list"))

@@ -116,7 +116,7 @@ class Scenario:
         """Add users, groups, keys, a password, a session and an identity."""
         admin = self.admin
         users = {
-            "dana": {},
+            "dana": {"restricted": False},
             "erin": {"restricted": True, "quota": {"bytes": 1000, "files": 10}},
             "frank": {"admin": True},
             "disabled": {},

@@ -1,5 +1,6 @@
 """``callfs user``: manages users and their sign-in, in the metadata store or in the local configuration file."""
 
+import time
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import asdict, replace
@@ -9,7 +10,7 @@ import click
 
 from callfs.account_rules import MAX_PASSWORD_LENGTH, MIN_PASSWORD_LENGTH, check_name_form, is_name
 from callfs.cli.accounts.sign_in import display_name_option, invite, second_factor, sessions
-from callfs.cli.accounts.target import Target, UserChangeError, connected
+from callfs.cli.accounts.target import Target, connected
 from callfs.cli.administrator import server_options
 from callfs.cli.files.common import json_option, local_time, print_json, print_warning, printable, utc_time
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure, format_error, hint, report_failures
@@ -19,13 +20,15 @@ from callfs.cli.json_report import is_recording, json_report, record, record_ite
 from callfs.cli.options import config_option
 from callfs.cli.output import table
 from callfs.cli.verbs import VerbGroup
-from callfs.client import Account, CallFSError, NewUser, NotFound
+from callfs.client import Account, CallFSError, Conflict, ConnectionFailed, NewUser, NotFound
 from callfs.errors import BadRequest
 from callfs.runtime.portable import quote
 
 if TYPE_CHECKING:
     from callfs.cli.accounts.user_file import UserFile
     from callfs.config.loader import LoadedConfig
+
+_RELOAD_SECONDS = 10.0
 
 
 @click.command(epilog=STATUS_HELP)
@@ -196,22 +199,16 @@ def _read_password(name: str) -> str:
     return password
 
 
-def _holdings(name: str) -> str:
-    return f"any files and grants of {name}; 'callfs access --user {name}' lists the grants"
+def _locating_key(target: Target, name: str) -> AbstractContextManager[None]:
+    """Return a context that names the line of ``auth.api_keys`` if a change to one of its users fails."""
+    if target.local is None or not target.local.config.auth.api_keys or not name.startswith("api-user-"):
+        return nullcontext()
+    return hint((Conflict, ConnectionFailed), f"see auth.api_keys ({target.local.sources['auth.api_keys']})")
 
 
 def _file_of(target: Target, name: str) -> UserFile | None:
     """Return the local configuration file if it defines the user."""
-    if target.local is None:
-        return None
-    auth = target.local.config.auth
-    if auth.api_keys and name.startswith("api-user-"):
-        source = target.local.sources["auth.api_keys"]
-        raise UserChangeError(
-            f"nothing was changed: the key of {name} is in auth.api_keys ({source}). "
-            "Replace or remove it there, and reload the service"
-        )
-    if name not in auth.named_keys():
+    if target.local is None or name not in target.local.config.auth.named_keys():
         return None
     from callfs.cli.accounts.user_file import UserFile  # it needs the server's libraries
 
@@ -242,7 +239,7 @@ def rotate(name: str, now: bool, server: str) -> None:
                 )
             is_signed_out = now and _remove_password(target, name)
         else:
-            with target.client() as client:
+            with _locating_key(target, name), target.client() as client:
                 rotated = client.rotate_user(name, now=now)
             _print_key(name, rotated.key)
             if (end := rotated.previous_expires_at) is not None:
@@ -286,21 +283,40 @@ def remove(name: str, server: str) -> None:
         target = Target(server)
         if (file := _file_of(target, name)) is not None:
             file.remove(name)
-            print_warning(f"a new user named {name} would inherit {_holdings(name)}")
-            if not target.is_running():
-                click.echo(
-                    f"Warning: start the daemon before you add the name {name} again. Otherwise the new user gets "
-                    "any password, identity, stored keys, groups and links of the removed one.",
-                    err=True,
-                )
+            _remove_from_store(target, name)
             return
-        with target.client() as client:
+        with _locating_key(target, name), target.client() as client:
             print_warning(client.remove_user(name))
+
+
+def _remove_from_store(target: Target, name: str) -> None:
+    """Delete the keys and links of a user who was just removed from the file, which only suspends them."""
+    reason, deadline = "no daemon is running", time.monotonic() + _RELOAD_SECONDS
+    try:
+        if target.is_running():
+            reason = "the daemon has not reloaded the file"
+            with target.probe() as client:
+                while time.monotonic() < deadline:
+                    try:
+                        if not client.account(name).configured_keys:
+                            return  # the entry has hidden a stored user, who stays
+                    except NotFound:
+                        print_warning(client.remove_user(name))
+                        return
+                    except Conflict:
+                        pass  # it still hides one
+                    time.sleep(0.1)
+    except CallFSError as error:
+        reason = format_error(error)
+    print_warning(
+        f"the stored keys and links of {name} are not deleted ({reason}). They return if the name returns with the "
+        f"same key. To delete them, run 'callfs user remove {name}' again when the daemon uses the new file"
+    )
 
 
 @user.command("set", epilog=STATUS_HELP)
 @click.argument("name")
-@click.option("--admin/--no-admin", default=None, help="Make the user an administrator, or an ordinary user.")
+@click.option("--admin/--no-admin", default=None, help="Make the user an administrator, or a restricted user.")
 @click.option("--restricted/--unrestricted", default=None, help="Whether only grants give the user access.")
 @click.option(
     "--disable/--enable", "disabled", default=None, help="Refuse the user's keys and links, or allow them."

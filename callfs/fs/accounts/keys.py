@@ -14,7 +14,7 @@ from callfs.fs.accounts.signing_keys import (
     new_signing_key_id,
     signing_keys_reaching,
 )
-from callfs.fs.accounts.writer import Account, Change, Write, commit, drop, read_account
+from callfs.fs.accounts.writer import Account, Change, Write, commit, defined_in_configuration, drop, read_account
 from callfs.fs.context import FileContext
 from callfs.metadata.accounts import (
     KEY_ID_PATTERN,
@@ -196,7 +196,7 @@ class Keys:
         async def plan() -> Change[NewKey]:
             account = await read_account(context, name)
             if account.user.configured_on is not None:
-                raise Conflict(f"{name} is defined in the configuration; run 'callfs user rotate' on the node")
+                raise defined_in_configuration(name, "rotate")
             old = next((each for each in await self._read(account.user) if each.value.is_first), None)
             if old is not None and not now:
                 token = _new_token(context, old.name)

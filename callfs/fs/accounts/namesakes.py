@@ -7,6 +7,7 @@ from callfs.fs.context import FileContext
 from callfs.fs.usage.reader import Accuracy
 from callfs.grants import USER
 from callfs.metadata.accounts import REMOVED_USERS, USERS
+from callfs.metadata.configured_users import CONFIGURED_USERS
 from callfs.metadata.decisions.namespace.grants import SHARED
 from callfs.metadata.history.items import original_path
 from callfs.metadata.quotas import NOTHING, user_account
@@ -64,6 +65,7 @@ async def _was_user(context: FileContext, name: str) -> bool:
     if (
         await USERS.read(metadata, name) is not None
         or await REMOVED_USERS.read(metadata, name) is not None
+        or await CONFIGURED_USERS.read(metadata, name) is not None
         or await _owns_home(context, name)
         or await metadata.list_links(name, (context.credential_time(), b""), 1)
     ):

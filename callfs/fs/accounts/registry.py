@@ -21,6 +21,7 @@ from callfs.fs.accounts.writer import (
     Write,
     blank_user,
     commit,
+    defined_in_configuration,
     no_such_user,
     read_account,
     read_revision,
@@ -30,6 +31,7 @@ from callfs.fs.history_allowance import grace_writes
 from callfs.fs.open_multipart import UnfinishedMultipart
 from callfs.grants import USER
 from callfs.metadata.accounts import IDENTITIES, KEYS, REMOVED_USERS, USERS, Identity, User, check_name, is_name
+from callfs.metadata.configured_users import CONFIGURED_USERS
 from callfs.metadata.decisions.tree import lock_records
 from callfs.metadata.records import Stored
 
@@ -177,12 +179,16 @@ class Accounts:
         """
         Remove a stored user with their keys, memberships, links, locks and uploads. Files and grants stay.
 
-        If this fails midway, the user is left disabled.
+        If this fails midway, the user is left disabled. A user who has left this node's configuration, and is
+        therefore only suspended, can be removed too.
 
         :return: a warning about what stays with the name, if anything does.
         :raises callfs.errors.NotFound: the user does not exist.
         :raises Conflict: the user is in the configuration.
         """
+        if await self._is_suspended(name):
+            await self.forget_configured(name)
+            return await removal_warning(self._context, USER + name)
 
         async def disable() -> Change[str]:
             stored = await self._read(name)
@@ -191,7 +197,7 @@ class Accounts:
                 return Change(stored.value.id, (stored.replace(disabled),))
             if self._context.users.configured(name) is None:
                 raise no_such_user(name)
-            raise Conflict(f"{name} is defined in the configuration; run 'callfs user remove' on each node")
+            raise defined_in_configuration(name, "remove")
 
         user_id = await commit(self._context, disable)
         warning = await removal_warning(self._context, USER + name)
@@ -217,6 +223,14 @@ class Accounts:
             await self._release_locks(name)
             await UnfinishedMultipart(self._context).remove_of_user(name)
             await self._delete(name, lambda user: user.configured_on is not None)
+
+    async def _is_suspended(self, name: str) -> bool:
+        """Return whether a name is that of a user whom only an earlier configuration, or another node's, has."""
+        if not is_name(name) or self._context.users.configured(name) is not None:
+            return False
+        if (stored := await self._read(name)) is not None:
+            return stored.value.configured_on is not None
+        return await CONFIGURED_USERS.read(self._context.metadata, name) is not None
 
     async def _read(self, name: str) -> Stored[User] | None:
         return await USERS.read(self._context.metadata, name) if is_name(name) else None

@@ -4,6 +4,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
+from typing import Literal
 
 import msgspec
 from twisted.internet.task import deferLater
@@ -16,6 +17,7 @@ from callfs.errors import (
     PermissionDenied,
     ServiceUnavailable,
 )
+from callfs.fs.accounts.recognition import is_numbered
 from callfs.fs.context import FileContext
 from callfs.fs.leftovers import release_locks
 from callfs.fs.users import TRUST_SECONDS
@@ -198,6 +200,14 @@ async def _keep_labels(context: FileContext, writes: Sequence[Write]) -> Sequenc
 def no_such_user(name: str) -> NotFound:
     """Return the error for an unknown user."""
     return NotFound(f"there is no user {name[:64]}; 'callfs user list' shows all users")
+
+
+def defined_in_configuration(name: str, verb: Literal["rotate", "remove"]) -> Conflict:
+    """Return the error for a command of ``callfs user`` that needs a change of the configuration."""
+    advice = f"run 'callfs user {verb}' on each node"
+    if is_numbered(name):
+        advice = f"{'replace' if verb == 'rotate' else verb} their key in auth.api_keys, and reload the service"
+    return Conflict(f"{name} is defined in the configuration; {advice}")
 
 
 @recovering  # a recovery begins with a sign-in and the revocation of a key

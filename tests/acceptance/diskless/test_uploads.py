@@ -212,7 +212,7 @@ def test_an_idle_upload_expires(own_bucket, start_daemon):
 def limited(daemon, carol):
     """A new user with a quota of 10,000 bytes and three files, and the path of their directory."""
     name = f"user-{os.urandom(4).hex()}"
-    order = {"user": name, "quota": {"bytes": 10_000, "files": 3}}
+    order = {"user": name, "is_restricted": False, "quota": {"bytes": 10_000, "files": 3}}
     assert carol.request("POST", "/v1/users", json.dumps(order).encode()).status == 201
     key = carol.request("POST", "/v1/keys", json.dumps({"user": name}).encode()).json()["key"]
     with closing(Caller(daemon, name, key)) as client:

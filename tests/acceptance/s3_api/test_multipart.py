@@ -241,7 +241,7 @@ def test_parts_are_deleted(start_s3):
     config = ("-c", str(daemon.config_path))
     s3 = s3_client(daemon)
     kept, removed = new_bucket(s3), new_bucket(s3)
-    assert callfs("user", "add", "dave", *config).returncode == 0
+    assert callfs("user", "add", "dave", "--unrestricted", *config).returncode == 0
     key = json.loads(callfs("key", "create", "--s3", "--user", "dave", "--json", *config).stdout)
     dave = s3_client(daemon, (key["access_key_id"], key["key"]))
     places = [(s3, kept), (s3, kept), (s3, removed), (dave, new_bucket(dave))]

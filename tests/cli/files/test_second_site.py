@@ -261,7 +261,7 @@ def test_a_damaged_file_costs_only_that_file(sites, is_local):
 
 @pytest.mark.slow
 def test_another_role_causes_a_rescan(sites):
-    key = sites.source.add_user("reader").key
+    key = sites.source.add_user("reader", restricted=False).key
     with Client(sites.main.origin, key) as reader:
         cursor = reader.changes("/projects", rescan=True).cursor
         sites.source.set_user("reader", admin=True)

@@ -180,6 +180,19 @@ def take_a_colleagues_name(office):
     checks.check_names(office, user)
 
 
+def hire_a_namesake(office):
+    """Add a user, who reaches nothing of the team. After they have left, their name does not open their home."""
+    name = f"{office.group}-{len(office.events)}"
+    with closing(Caller(office.daemon, name, office.cli(ADMIN, "user", "add", name).stdout.strip())) as newcomer:
+        for area in office.areas:
+            assert newcomer.request("GET", f"/v1/files{area.path}/").status >= 400, (
+                f"rule 13: {name} reads {area.path}"
+            )
+    office.cli(ADMIN, "user", "remove", name)
+    assert office.cli(ADMIN, "user", "add", name, check=False).exit_code, "rule 13: a namesake has got the home"
+    office.http(ADMIN, "DELETE", f"/v1/files/home/{name}")
+
+
 STEPS = {
     try_to_hide_over_sftp: 0.5,
     upload_with_an_intent: 1.5,
@@ -189,4 +202,5 @@ STEPS = {
     revoke_in_the_trash: 0.4,
     close_and_delete_a_colleagues_file: 0.5,
     take_a_colleagues_name: 0.3,
+    hire_a_namesake: 0.2,
 }

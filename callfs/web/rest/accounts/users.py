@@ -28,7 +28,8 @@ class UserChange(JsonBody, frozen=True, kw_only=True):
     """
     The settings of a user. Omitted fields are unchanged, and null removes a limit of the quota.
 
-    :param is_restricted: whether only grants give the user access.
+    :param is_restricted: whether only grants give the user access. If only is_admin changes, this becomes its
+        opposite.
     :param is_disabled: whether the user's keys and links are refused.
     :param display_name: up to 64 characters that the web UI shows for the user. An empty one removes it.
     """
@@ -46,6 +47,8 @@ class UserChange(JsonBody, frozen=True, kw_only=True):
         flags = {
             name: value for name, value in asdict(self).items() if name.startswith("is_") and value is not UNSET
         }
+        if self.is_admin is not UNSET and self.is_admin != user.is_admin:
+            flags.setdefault("is_restricted", not self.is_admin)
         quota = changed_quota(user.quota or NO_QUOTA, self.quota)
         return replace(user, **flags, quota=None if quota == NO_QUOTA else quota)
 
