@@ -6,7 +6,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.browser.test_admin_health import assert_accessible_at_both_widths, row, tab
-from tests.support.browser import button, dialog, reword_next_response, sign_in
+from tests.support.browser import button, dialog, entry, reword_next_response, sign_in
 from tests.support.ports import free_port
 from tests.support.waiting import eventually
 
@@ -96,6 +96,57 @@ def test_adding_editing_and_removing_a_user(blank, node, api):
     submit(blank, "Remove")
     expect(row(blank, "dana")).to_have_count(0)
     assert "dana" not in [each["user"] for each in api("GET", "users")["users"]]
+
+
+def test_a_used_name_needs_a_confirmation(blank, node, api):
+    api("POST", "users", {"user": "alex"})
+    api("POST", "groups", {"group": "board"})
+    api("PATCH", "grants/home/alex", {"grants": {"group:board": "read"}})
+    api("DELETE", "users/alex")
+    api("DELETE", "groups/board")
+    sign_in(blank, node.origin, node.keys["carol"], "admin/users")
+    button(blank, "Add user").click()
+    dialog(blank).get_by_label("User name").fill("alex")
+    dialog(blank).get_by_label("Signs in with").select_option("key")
+    button(dialog(blank), "Add").click()
+    expect(dialog(blank)).to_contain_text("The new user would get the home /home/alex")
+    submit(blank, "Cancel")
+    expect(dialog(blank).get_by_role("alert")).to_contain_text("Choose another name")
+    assert "alex" not in [each["user"] for each in api("GET", "users")["users"]]
+    button(dialog(blank), "Add").click()
+    button(blank, "Reuse the name").click()
+    button(blank, "Done").click()
+    expect(row(blank, "alex")).to_contain_text("Restricted")
+
+    blank.goto(f"{node.origin}/#admin/groups")
+    button(blank, "Create group").click()
+    dialog(blank).get_by_label("Name", exact=True).fill("board")
+    button(dialog(blank), "Create").click()
+    expect(dialog(blank)).to_contain_text("The new group would get the grants on /home/alex")
+    button(blank, "Reuse the name").click()
+    expect(row(blank, "board")).to_be_visible()
+
+
+def test_the_end_of_a_rotated_key_is_shown(blank, node, api):
+    api("POST", "users", {"user": "dana"})
+    api("POST", "users/dana/rotate", {})
+    sign_in(blank, node.origin, node.keys["carol"], "admin/users")
+    button(row(blank, "dana"), "Credentials").click()
+    expect(dialog(blank)).to_contain_text("The previous key works until")
+
+
+@pytest.mark.parametrize("role", [{}, {"is_restricted": False}, {"is_admin": True}])
+def test_files_opens_the_home_of_every_user(blank, node, api, role):
+    node.client().stored("/docs/tax.pdf")
+    sign_in(blank, node.origin, api("POST", "users", {"user": "dana", **role})["key"])
+    expect(blank).to_have_url(f"{node.origin}/#/home/dana")
+    expect(blank.locator("#files")).to_have_attribute("href", "#/home/dana")
+    expect(blank.get_by_text("This folder is empty")).to_be_visible()
+    root = blank.locator("#menu").get_by_role("link", name="All files")
+    expect(root).to_have_count(len(role))
+    if role:
+        root.click()
+        expect(entry(blank, "docs")).to_be_visible()
 
 
 def test_usage_and_users_in_the_configuration(blank, node, api):
