@@ -40,7 +40,7 @@ from tests.support.waiting import eventually
 
 __all__ = ["disk", "start"]
 
-USERS = {"auth": {"stored_users": True}, "metadata_store": {"initial_keep": "7d"}}
+USERS = {"metadata_store": {"initial_keep": "7d"}}
 PROTECTED = USERS | {"limits": {"protect_history_for": "7d"}}
 SHARDS = {"erasure": {"enabled": True}}
 PASSWORD = "a long enough password"

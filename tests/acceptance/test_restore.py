@@ -146,7 +146,7 @@ def test_missing_grants_are_named(start_daemon, backups):
 @pytest.mark.parametrize("has_secrets", [False, True])
 def test_secrets(start_daemon, backups, has_secrets):
     secret = os.urandom(16).hex()
-    node = start_daemon({"auth": {"stored_users": True, "key_secret": secret}})
+    node = start_daemon({"auth": {"key_secret": secret}})
     token = node.client().link(node.client().stored("/file"), 3600).json()["token"]
     call(node.client(), "POST", "/v1/keys", s3=True)
     succeeds(node, "backup", backups, *["--include-secrets"] * has_secrets)

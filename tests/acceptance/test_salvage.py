@@ -48,7 +48,6 @@ from tests.support.waiting import eventually
 
 PAGE = 4096
 SETTINGS = {
-    "auth": {"stored_users": True},
     "backend": {"inline_max_size": "16KiB"},
     "metadata_store": {"initial_keep": "7d"},
     "erasure": {"enabled": True},

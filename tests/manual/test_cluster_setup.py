@@ -84,7 +84,7 @@ def test_three_commands(new_machine):
     first.run("systemctl start callfs; callfs redundancy status --wait 50")
     first.run(f"callfs cluster transfer-leader {settings[0]['instance_discovery']['instance_id']}")
 
-    user_key = second.run("callfs user add alice").strip()
+    user_key = second.run("callfs user add alice --unrestricted").strip()
     third.run(printed(output, "login"), typed=user_key)
     first.run(f"callfs login --ca-file /etc/callfs/cluster-ca.crt https://10.0.0.1:8443 <<< {first.key}")
     first.run("yes private-content | head -c 300000 > file || true; callfs put file /private-name")
@@ -140,7 +140,7 @@ def test_replacing_a_node(new_machine):
 def test_converting_a_node(new_machine):
     first, second = [with_package(new_machine, f"10.0.0.{number}") for number in (1, 2)]
     first.run("systemctl start callfs; seq 100000 > file; call -T file $BASE/v1/files/file")
-    user_key = first.run("callfs user add alice").strip()
+    user_key = first.run("callfs user add alice --unrestricted").strip()
     assert first.attempt("callfs cluster init")
     assert "holds data" in first.output
     first.run("call $BASE/v1/files/file")

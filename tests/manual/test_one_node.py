@@ -27,15 +27,15 @@ def test_installation_from_source(new_machine):
     output = machine.run(first_steps)
     assert '"name":"report.pdf"' in output
     assert "FINDING" not in output
-    inspect = fill(block("troubleshooting", "metadata find"), blob=blob_id(machine, "/docs/report.pdf"))
-    assert machine.run(inspect).count("/docs/report.pdf") == 2
+    inspect = fill(block("troubleshooting", "metadata find"), blob=blob_id(machine, "/home/alice/report.pdf"))
+    assert machine.run(inspect).count("/home/alice/report.pdf") == 2
     assert "owned by alice" in machine.run(block("troubleshooting", language="console"))
     machine.run("systemctl stop callfs; userdel callfs; rm -r /etc/callfs /usr/local/bin/callfs")
     machine.run(block("install", "useradd"))
     for command in block("install", "callfs server").splitlines():
         machine.run(f"{{ {command}; }} &")
         machine.wait_ready()
-        assert machine.client(machine.administrator_key).content("/docs/report.pdf") == b"content\n"
+        assert machine.client(machine.administrator_key).content("/home/alice/report.pdf") == b"content\n"
         machine.run("kill $(cat /var/lib/callfs/lock); wait")
 
 
