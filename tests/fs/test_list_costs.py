@@ -73,7 +73,10 @@ class TestListCosts(HistoryCase):
         await self.links.issue(ALICE, path, seconds)
 
     async def linked(self, path, principal=ALICE):
-        return [each.path or each.deleted_path async for each in self.links.usable_links(principal, below=path)]
+        return [
+            each.path or each.deleted_path
+            async for each in self.links.usable_links(principal, below=path, only_own=True)
+        ]
 
     async def deleted(self, path, principal=BOB, **options):
         await self.put(path, principal=principal, **options)
@@ -168,10 +171,11 @@ class TestListCosts(HistoryCase):
 
     async def test_trash_of_a_directory_that_has_forgotten_a_former_path(self):
         self.patch(lineage, "MAX_FORMER_PATHS", 2)
+        await self.put("/0/live", principal=BOB)
+        await self.grant("/0", "user:carl", Level.WRITE)
         for number in range(3):
             await self.deleted(f"/{number}/gone-{number}")
             await self.move(f"/{number}", f"/{number + 1}")
-        await self.grant("/3", "user:carl", Level.WRITE)
         assert await self.paths(CARL) == [f"/3/gone-{number}" for number in range(3)]
 
     async def test_shortlists_change_no_listing(self):

@@ -84,7 +84,7 @@ def test_a_copy_source_cannot_leave_its_bucket(s3, raw, bucket):
     other = new_bucket(s3)
     s3.put_object(Bucket=other, Key="key", Body=b"x")
     answer = raw("PUT", f"/{bucket}/copy", b"", {"x-amz-copy-source": f"{bucket}/../{other}/key"})
-    assert error_of(answer) == (404, "NoSuchKey")
+    assert error_of(answer) == (400, "InvalidArgument")
 
 
 def test_a_copy_has_the_readers_of_its_bucket_unless_it_is_private(s3, alice, bob, bucket):

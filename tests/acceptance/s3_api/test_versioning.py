@@ -158,12 +158,12 @@ def test_listing_matches_a_model_and_survives_deleting_each_page(s3, bucket):
 def test_versions_have_the_permissions_of_their_path(daemon, s3, s3_bob, alice, versioned):
     versions = {key: put(s3, versioned, key) for key in ("shared/k", "shared/private", "other/k")}
     call(alice, "PATCH", f"/v1/files/{versioned}/shared/private", mode="0600")
-    for key in versions:
-        s3.delete_object(Bucket=versioned, Key=key)
     with refused(403, "AccessDenied"):
         s3_bob.list_object_versions(Bucket=versioned)
     put(s3, versioned, "shared/", b"")
     call(alice, "PATCH", f"/v1/grants/{versioned}/shared", grants={"user:bob": "read"})
+    for key in versions:
+        s3.delete_object(Bucket=versioned, Key=key)
     assert read(s3_bob, versioned, "shared/k", VersionId=versions["shared/k"]) == b"x"
     for key in ("shared/private", "other/k"):
         with refused(403, "AccessDenied"):

@@ -166,8 +166,11 @@ def test_ending_ones_links_warns_of_those_of_others(run, home):
     run("mkdir", share := f"{home}/share", "--share-with", "bob")
     for user in ("alice", "bob"):
         run("share", share, user=user)
-    assert "other links remain" in run("share", share, "--end").stderr
-    assert "other links remain" not in run("share", share, "--end", user="bob").stderr
+    assert "other links remain" in run("share", share, "--end", user="bob").stderr
+    run("share", share, user="bob")
+    assert run("share", share, "--list", "--addresses").stdout.count("/download/") == 1
+    ended = run("share", share, "--end")
+    assert (len(ended.stdout.splitlines()), "bob" in ended.stdout, ended.stderr) == (2, True, "")
 
 
 def test_taking_back_an_upload(run, files, home, folder):
