@@ -61,8 +61,10 @@ def test_drop_in_files(machine):
 
 def test_users(server):
     assert "frank" not in server.run(block("users", "callfs user remove frank")).partition("USER")[2]
-    assert "inherits the home /home/frank" in server.run(block("users", "--reuse-name"))
-    assert "The previous key works until" in server.run(block("users", "callfs user rotate bob"))
+    server.run(block("users", "--reuse-name"))
+    assert "inherits the home /home/frank" in server.output
+    server.run(block("users", "callfs user rotate bob"))
+    assert "The previous key works until" in server.output
     assert "disabled" in server.run(block("users", "callfs user set bob"))
     assert "admin bob" in server.run(block("users", "callfs group add"))
     assert "CI job" in server.run(block("users", "callfs key list"))
