@@ -140,16 +140,15 @@ class FilesystemMachine(RuleBasedStateMachine):
         expected = self.tree.move(user, source, destination, overwrite=overwrite, create_parents=create_parents)
         self.answered(answer, expected)
         if answer.status == 200:
-            ended = sum(at == destination for _, at in self.links)
-            assert answer.json() == {"path": destination} | ({"links_ended": ended} if ended else {})
+            assert answer.json() == {"path": destination}
             self.links = [(token, self.followed(at, source, destination)) for token, at in self.links]
 
     @staticmethod
     def followed(at: str, source: str, destination: str) -> str:
-        """Where the file of a link is after a move; empty when the move has overwritten it."""
+        """Where the file of a link is after a move. The link of a replaced file passes to the moved one."""
         if at == source or at.startswith(source + "/"):
             return destination + at[len(source) :]
-        return "" if at == destination else at
+        return at
 
     # reading
 

@@ -63,7 +63,8 @@ class TestConformance(
 
 
 def test_a_move_warns_of_ended_links(fs, files, home, top, caplog):
-    fs.pipe({f"{top}/{name}": b"" for name in "abc"})
+    fs.pipe({f"{top}/{name}": b"" for name in "bc"})
+    fs.pipe(f"{top}/a", b"", private=True)
     files.share(f"{home}/c")
     fs.mv(f"{top}/a", f"{top}/b")
     fs.mv(f"{top}/b", f"{top}/c")
@@ -569,13 +570,13 @@ def test_universal_pathlib(fs, files, home, top):
     assert fs.find(top) == [f"{top}/moved/{file.name}"]
 
 
-def test_a_private_upload_names_the_owner_of_its_directory(fs, daemon, home, top, tmp_path, caplog):
+def test_a_closed_upload_names_the_owner_of_its_directory(fs, daemon, home, top, tmp_path, caplog):
     with Client(daemon.origin, daemon.keys["bob"]) as bob:
         bob.mkdir(f"{home}/his", private=True)
         bob.set_grants(f"{home}/his", {"user:alice": "write", "user:bob": None})
     (tmp_path / "f").touch(0o600)
     fs.put_file(str(tmp_path / "f"), f"{top}/his/f")
-    assert "is private, so user:bob cannot read it" in caplog.text
+    assert "has the readers of its directory, so user:bob can read it" in caplog.text
 
 
 def test_a_listing_cannot_direct_a_download_elsewhere(fs, files, home, top, tmp_path, monkeypatch):

@@ -320,12 +320,12 @@ class SaveContract(SaveSteps):
             *(make.make_directory(path, principal=ADMIN) for path in ("/open", "/home", "/team/public")),
             SetAccess(at=make.tick(), principal=ADMIN, path="/open", grants={"user:alice": Level.WRITE}),
             SetAccess(at=make.tick(), principal=ADMIN, path="/team/public", grants=anyone),
-            *(make.make_directory(path, principal=ALICE, mode=0o700) for path in closed),
+            *(make.make_directory(path, mode=0o700) for path in closed),
         )
         counts = {"", "/open", "/own", "/team/public"}
         for directory in {*counts, *closed, "/team"}:
-            options = {"principal": ALICE, "readers": Intent.LOCAL}
-            await self.apply(make.put(f"{directory}/old", principal=ALICE))
+            options = {"readers": Intent.LOCAL}
+            await self.apply(make.put(f"{directory}/old"))
             written = await self.apply_all(
                 make.put(f"{directory}/file", **options),
                 make.make_directory(f"{directory}/directory", **options),

@@ -77,6 +77,17 @@ def is_admin(who):
     return who.user == ADMIN.user
 
 
+def owns(who, entry):
+    return entry.owner == who.user or is_admin(who)
+
+
+def owner_after_save(who, new, old):
+    """Return the owner of a file that is moved over another. Nobody who becomes its owner learns a secret."""
+    if not new.is_open and (old.is_open or new.owner not in (who.user, old.owner)):
+        return new.owner
+    return old.owner if owns(who, new if old.is_open else old) else new.owner
+
+
 class Model:
     def __init__(self):
         self.entries = {"/": Entry(True, "root")}
@@ -180,6 +191,30 @@ class Model:
                 del self.entries[each]
         return allowed
 
+    def may_destroy(self, who, path, has_foreign):
+        granted = max(self.granted(who, each) for each in lineage(path)[-2:])
+        return (
+            min(self.cap(who, path), max(NONE if has_foreign else self.by_ownership(who, path), granted)) == MANAGE
+        )
+
+    def moves_out(self, who, path, target):
+        """Return whether a move takes other users' entries out of their reach, or lets the mover destroy them."""
+        old, new = lineage(path)[:-1], [each for each in lineage(target)[:-1] if each in self.entries]
+        has_foreign = self.has_foreign(path)
+        if old == new or (self.entries[path].owner == who.user and not has_foreign):
+            return False
+        user, arrived = next(each for each in USERS if each.user == who.user), posixpath.join(new[-1], "arrived")
+        self.entries[arrived] = self.entries[path]
+        gains_manage = self.may_destroy(user, arrived, has_foreign) and not self.may_destroy(
+            user, path, has_foreign
+        )
+        del self.entries[arrived]
+        return (
+            gains_manage
+            or any(not self.entries[each].is_open for each in new if each not in old)
+            or any(self.entries[each].grants.keys() - {f"user:{who.user}"} for each in old if each not in new)
+        )
+
     def move(self, who, path, target):
         if not self.may_delete(who, path) or within(target, path) or not self.may_create(who, target):
             return False
@@ -188,10 +223,15 @@ class Model:
         gained = [each for each in lineage(target)[:-1] if each in self.entries and not within(path, each)]
         if any(self.entries[each].grants for each in gained) and not self.may_delete_tree(who, path):
             return False
+        if self.moves_out(who, path, target) and not self.may_destroy(who, path, self.has_foreign(path)):
+            return False
         entry, old = self.entries[path], self.entries.get(target)
-        could_overwrite = old and not (old.is_directory or entry.is_directory) and self.level(who, target) >= WRITE
-        if could_overwrite and entry.is_open and not old.is_open:
-            entry.is_open, entry.owner = False, old.owner
+        if old:
+            if entry.is_open and not old.is_open and not (owns(who, entry) or self.level(who, path) == MANAGE):
+                return False
+            if not (old.is_directory or entry.is_directory) and self.level(who, target) >= WRITE:
+                entry.owner = owner_after_save(who, entry, old)
+            entry.is_open &= old.is_open
         for each in self.tree(target):
             del self.entries[each]
         moved = {target + each[len(path) :]: self.entries.pop(each) for each in self.tree(path)}
@@ -210,7 +250,31 @@ class Model:
             return False
         return self.granted(who, path) == MANAGE or not self.has_foreign(path)
 
+    def shares_as_owner(self, who, path):
+        if self.level(who, path) != WRITE or who.level < MANAGE:
+            return False
+        entry = self.entries[path]
+        return entry.is_directory and not entry.is_open and entry.owner == who.user
+
+    def is_member(self, subject, path):
+        """Return whether a subject's own grants reach a directory. This model's groups are not stored."""
+        entry = self.entries[path]
+        passes = path != "/" and (entry.is_open or subject == f"user:{entry.owner}")
+        return subject in entry.grants or (passes and self.is_member(subject, posixpath.dirname(path)))
+
+    def grant_as_owner(self, who, path, subject, level):
+        grants = self.entries[path].grants
+        if subject == "anyone" or max(level, grants.get(subject, NONE)) > WRITE:
+            return False
+        is_own = subject in (f"user:{who.user}", *(f"group:{group}" for group in who.groups))
+        if level and (is_own or not self.is_member(subject, posixpath.dirname(path))):
+            return False
+        self.entries[path].grants = {name: each for name, each in (grants | {subject: level}).items() if each}
+        return True
+
     def grant(self, who, path, subject, level):
+        if self.shares_as_owner(who, path):
+            return self.grant_as_owner(who, path, subject, level)
         if not self.may_manage(who, path):
             return False
         entry = self.entries[path]

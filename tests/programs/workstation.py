@@ -65,6 +65,7 @@ class Workstation:
             "DOC": f"{self._mount_point}/{DIRECTORY}/{DOCUMENT}",
         }
         self._shell(f"mkdir bin mnt tmp {DIRECTORY}; printf '{NEW.decode()}' > {DIRECTORY}/{DOCUMENT}")
+        self._shell(f"touch -d '1 minute ago' {DIRECTORY}")  # not the same second as the server's directory
         with Client(daemon.origin, daemon.keys["carol"]) as admin:
             admin.create_share(self.share, {"user:alice": "write", "user:bob": "write"})
             admin.create_key(user="alice", path=self.share, ssh_public_key=self._set_up_ssh())

@@ -303,6 +303,7 @@ class Scenario:
         self.admin.create_key(user="dana", level="read", ssh_public_key=f"ssh-ed25519 {public} laptop")
         with closing(sftp.connect(self.node)) as client:
             client.write_file("/docs/sftp.txt", self.content("/docs/sftp.txt"))
+            client.chmod("/docs", 0o750)  # ignored, and recorded
             unfinished = client.open("/docs/sftp.txt", "wb", bufsize=0)
             unfinished.write(b"interrupted")
         self.wait_until_kept("/docs/sftp.txt")

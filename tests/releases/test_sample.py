@@ -12,7 +12,7 @@ from tests.releases import census, schemas
 from tests.releases.installation import DATA, archives
 from tests.support.archives import unpack
 
-UNRELEASED = {"record configured-user/*"}
+UNRELEASED = {"attribute :ignored-mode", "record configured-user/*"}
 """The kinds that are newer than the newest sample. Add a step that stores one before you list it here."""
 
 CONVERTED = {
@@ -44,6 +44,7 @@ CONVERTED = {
         "metadata.commands.PutFile.replicate is gone",
         "metadata.commands.PutFile.succeeds is gone",
         "metadata.commands.Relocate.replicate is gone",
+        "metadata.commands.SetDirectory.sharing is gone",
         "metadata.decisions.history.unfinished.KeepUnfinished.replicate is gone",
         "metadata.decisions.history.unfinished.KeepUnfinished.succeeds is gone",
     ],

@@ -342,11 +342,14 @@ def test_mv_reports_changes_of_access(run: Run, files: Client, home: str) -> Non
     files.change(f"{home}/team", mode=0o700)
     files.set_grants(f"{home}/team", {"user:bob": "read"})
     files.share(f"{home}/team/a")
+    files.write(f"{home}/secret", b"", private=True)
+    files.write(f"{home}/linked", b"")
+    files.share(f"{home}/linked")
+    assert "links to the replaced file have ended (1)" in run("mv", "-f", f"{home}/secret", f"{home}/linked").stderr
     moved = run("mv", "--force", f"{home}/a", f"{home}/team/")
     assert moved.stdout == ""
     assert [line.partition("/team/a")[2] for line in moved.stderr.splitlines()] == [
-        " is now shared with user:bob",
+        f" is now shared with alice's link to {home}/team/a, user:bob",
         " is no longer shared with unrestricted users",
-        ": the links to the replaced file have ended (1)",
     ]
     assert run("mv", f"{home}/team/a", f"{home}/team/inner/").stderr == ""
