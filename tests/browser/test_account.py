@@ -233,7 +233,7 @@ def run(script):
 
 def test_api_key(page, node, admin):
     """The settings work as shown, and the key stops working when it is revoked."""
-    user = admin.add_user("gina")
+    user = admin.add_user("gina", restricted=False)
     admin.write("/it's here/a.txt", b"text")
     page.context.grant_permissions(["clipboard-read", "clipboard-write"])
     sign_in(page, node.origin, user.key, "account")

@@ -201,11 +201,11 @@ def test_purged_items_are_named(page, daemon, admin):
     name = f"full-{secrets.token_hex(4)}"
     key = admin.add_user(name, quota={"files": 1}).key
     admin.set_policy(f"/home/{name}", history={"keep": WEEK})
+    admin.set_grants(f"/home/{name}", {"user:alice": "write"})
     with Client(daemon.origin, key, tls=ssl.create_default_context(cafile=daemon.cert_path)) as user:
         for number in range(3):
             user.write(f"/home/{name}/{number}.txt", b"")
             user.remove(f"/home/{name}/{number}.txt")
-    admin.set_grants(f"/home/{name}", {"user:alice": "write"})
     eventually(lambda: list(admin.losses(f"/home/{name}", recursive=True)), within_seconds=30)
     open_trash(page, f"/home/{name}")
     page.get_by_text("1 item purged early").click()
