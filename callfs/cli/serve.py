@@ -66,7 +66,7 @@ def serve(folder: Path, listen: str | None, source: str | None, buckets: tuple[s
 
     To choose an administrator's credentials, set CALLFS_ROOT_USER and CALLFS_ROOT_PASSWORD (at least 16
     characters), or name a file in CALLFS_ROOT_PASSWORD_FILE. They are the S3 access key ID and secret key, and the
-    password is also the user's API key. It is never printed or stored, so it works only as long as it is set.
+    password is also the user's API key. It is never printed, and works only as long as it is set.
 
     Exit status: the same as for callfs server, or that of the import if it failed or did not finish.
     """
@@ -115,7 +115,8 @@ def serve(folder: Path, listen: str | None, source: str | None, buckets: tuple[s
         keys = config.auth.keys_by_user()
         user = config.auth.root_user or next(iter(keys))
         key = keys[user][0].reveal()
-        if _wait_until_ready(config, key):
+        if (known_user := _wait_for_user(config, key)) is not None:
+            user = known_user  # only the node knows the user of a key in auth.api_keys
             _announce(config, s3_address, user, None if config.auth.root_user else key)
         if source is not None:  # the node may be ready even if its external URL is unreachable from here
             import_status = _import(source, path, user)
@@ -220,22 +221,22 @@ def _is_in_use(address: str) -> bool:
     return False
 
 
-def _wait_until_ready(config: Config, key: str) -> bool:
-    """Return whether the example command succeeds in time. Another daemon at this address would reject the key."""
+def _wait_for_user(config: Config, key: str) -> str | None:
+    """Return the user of a key if the node serves in time. Another daemon at this address would reject the key."""
     url = urlsplit(config.external_url)
     connect = partial(HTTPSConnection, context=client_context()) if url.scheme == "https" else HTTPConnection
     deadline = time.monotonic() + _STARTUP_TIMEOUT_SECONDS
     with closing(connect(url.netloc, timeout=1.0)) as connection:
         while time.monotonic() < deadline:
-            with suppress(OSError, HTTPException, ValueError):
-                connection.request("GET", f"{url.path}/v1/directories/", headers={"Authorization": f"Bearer {key}"})
+            with suppress(OSError, HTTPException, ValueError, LookupError, TypeError):
+                connection.request("GET", f"{url.path}/v1/me", headers={"Authorization": f"Bearer {key}"})
                 response = connection.getresponse()
-                json.load(response)  # another program may answer with a page
+                body = json.load(response)  # another program may answer with a page
                 if response.status == HTTPStatus.OK:
-                    return True
+                    return str(body["user"])
             connection.close()
             time.sleep(0.1)
-    return False
+    return None
 
 
 def _announce(config: Config, s3_address: str, user: str, key: str | None) -> None:

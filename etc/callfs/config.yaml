@@ -74,7 +74,7 @@ auth:
   # An administrator and their API key, usually from CALLFS_ROOT_USER and CALLFS_ROOT_PASSWORD
   #root_user: null
   #root_password: null
-  # The n-th key belongs to the user api-user-<n>
+  # Keys without names. At the first start, key n gets the user api-user-<n>, and keeps it.
   #api_keys: []
   # Both secrets are required, need at least 16 characters, and must differ from all API keys. To rotate one, give a
   # list: the first entry is used and all are accepted. single_use_link_secret applies to all share links.
