@@ -133,6 +133,25 @@ def test_the_dialog_lists_links_of_other_users_and_of_ancestors(page, alice, adm
     expect(access).to_contain_text("Anyone with alice's linkCan view")
 
 
+def test_the_owner_controls_the_links_of_others(page, alice, bob, nobody, home):
+    alice.stored(f"{home}/folder/a.txt", b"text")
+    alice.request("PATCH", f"/v1/grants{home}/folder", b'{"grants": {"user:bob": "write"}}')
+    link = f"/download/{bob.link(f'{home}/folder/a.txt').json()['token']}"
+    share(page, "folder")
+    row = dialog(page).get_by_role("row").filter(has_text=f"{home}/folder/a.txt · By bob")
+    expect(row.get_by_role("button")).to_have_text(["Revoke"])
+    button(page, "Make private").click()
+    button(page.get_by_role("dialog", name="Make folder private?"), "Make private").click()
+    button(page, "Stop being private").wait_for()
+    assert nobody.request("HEAD", link).status == 404
+    button(row, "Revoke").click()
+    button(page.get_by_role("dialog", name="Revoke this link?"), "Revoke").click()
+    expect(row).to_have_count(0)
+    button(page, "Stop being private").click()
+    button(page, "Make private").wait_for()
+    assert nobody.request("HEAD", link).status == 404
+
+
 @pytest.mark.parametrize(("answer", "status"), [("Share it", 200), ("Keep it private", 404)])
 def test_a_copy_into_a_share_asks(page, alice, bob, admin, home, answer, status):
     admin.create_share(f"{home}/team", {"user:alice": "write", "user:bob": "write"})
