@@ -59,5 +59,5 @@ def commands_in_this_process():
     with pytest.MonkeyPatch.context() as patch:
         for module in ("files.change", "files.transfer", "syncing.command"):
             patch.setattr(f"callfs.cli.{module}.exit_on_signals", lambda _: None)
-        patch.setattr("callfs.cli.accounts.target.has_configuration", lambda: False)
+        patch.setattr("callfs.cli.administrator.has_configuration", lambda: False)
         yield

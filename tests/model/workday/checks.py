@@ -105,7 +105,10 @@ def check_links(office):
             is_served = office.get(None, f"/download/{token}{file.path.removeprefix(target.path)}").status == 200
             inside = file.chain[len(target.chain) :]
             is_foreign = any(entry.is_private and entry.owner != creator for entry in inside)
-            is_allowed = not is_foreign and (creator == ADMIN or creator in oracle.readers(file))
+            has_old_grant = oracle.level_since(creator, file.area, office.held_by_link[token]) >= WRITE
+            is_allowed = not is_foreign and (
+                creator == ADMIN or (has_old_grant and creator in oracle.readers(file))
+            )
             assert is_allowed or not is_served, f"rule 1: {creator}'s link to {target.path} exposes {file.path}"
             reachable += [file] * is_served
         if target.content is None:

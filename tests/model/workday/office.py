@@ -38,6 +38,7 @@ class Office:
         self.links = []
         self.upload_targets = []
         self.unlinked = set()  # the files whose links have ended because a program deleted and recreated them
+        self.held_by_link = {}  # the grants at the creation of each link, by its token
         self.cursors = {}
         self.following = None
         self.listed = {}

@@ -58,7 +58,11 @@ class Entry:
 
 @dataclass
 class Past:
-    """The circumstances in which a content was overwritten or deleted."""
+    """
+    The circumstances in which a content was overwritten or deleted.
+
+    :param held: see :meth:`Oracle.held_now`.
+    """
 
     path: str
     ancestors: tuple[Entry, ...]
@@ -66,6 +70,7 @@ class Past:
     owner: str
     readers: frozenset[str]
     private_to: frozenset[str]
+    held: set[tuple[str, Entry, str]]
 
 
 @dataclass(eq=False)
@@ -130,6 +135,7 @@ class Oracle:
         self.team = set()
         self.grants = {}
         """The level of each user, or of ``team``, by area."""
+        self._held = []
         self.keeps = {}
         """What each area keeps: ``deleted``, ``overwritten``, both or neither."""
         self.known_names = {user: set() for user in users}
@@ -188,7 +194,13 @@ class Oracle:
 
     def retire(self, file, is_kept):
         past = Past(
-            file.path, tuple(file.chain[:-1]), file.area, file.owner, self.readers(file), frozenset(file.private_to)
+            file.path,
+            tuple(file.chain[:-1]),
+            file.area,
+            file.owner,
+            self.readers(file),
+            frozenset(file.private_to),
+            self.held_now(),
         )
         file.content.pasts.append(past)
         file.content.is_promised = is_kept
@@ -257,6 +269,31 @@ class Oracle:
         grants = self.grants[area]
         return max(grants.get(user, 0), grants.get("team", 0) if user in self.team else 0)
 
+    def held_now(self):
+        """Return each user with the area and subject of each of their grants. A revoked grant leaves the set."""
+        held = {
+            (user, area, subject)
+            for area, grants in self.grants.items()
+            for subject in grants
+            for user in (self.team if subject == "team" else [subject])
+        }
+        self._held.append(held)
+        return held
+
+    def level_since(self, user, area, held):
+        """Return a user's level by the grants that they have had ever since :meth:`held_now` returned a set."""
+        return max((level for each, level in self.grants[area].items() if (user, area, each) in held), default=0)
+
+    def revoke(self, area, user):
+        del self.grants[area][user]
+        for held in self._held:
+            held.discard((user, area, user))
+
+    def leave_team(self, user):
+        self.team.remove(user)
+        for held in self._held:
+            held -= {(user, area, "team") for area in self.grants}
+
     def readers(self, entry, level=READ):
         """Return the users who can read an entry, or could if it were in place."""
         area, private_to = entry.area, entry.private_to
@@ -272,15 +309,18 @@ class Oracle:
         file = content.file
         reads_other = content.stays_with is not None and user in self.readers(content.stays_with)
         for past in content.pasts:
-            could_read = past.private_to <= {user} and (user in past.readers or self.level(user, past.area))
+            could_read = past.private_to <= {user} and self.level_since(user, past.area, past.held)
             if could_read and (reads_other or self._may_read_file(user, file) or not self.is_tracked(file)):
                 return True
         return self._may_be_stranded(user, content)
 
     def _may_be_stranded(self, user, content):
         """An owner can copy a deleted file out of a colleague's directory, if they could ever read that content."""
-        is_own = any(past.owner == user and self.level(user, past.area) >= WRITE for past in content.pasts)
+        is_own = any(past.owner == user and self._has_written_since(user, past) for past in content.pasts)
         return is_own and not content.file.is_live and user in content.seen_by
+
+    def _has_written_since(self, user, past):
+        return self.level_since(user, past.area, past.held) >= WRITE
 
     def _may_read_file(self, user, file):
         """A file that is gone for good stays as private as it was in the end."""
@@ -294,6 +334,7 @@ class Oracle:
         # Its former ancestors still count, so that a move reveals no history.
         passes = all(each.owner == user or not each.is_private for each in past.ancestors[1:])
         is_placed &= content.stays_at is None or content.stays_at == file.path == past.path
+        passes &= self._has_written_since(user, past)
         return is_placed and passes and past.area is file.area and user in past.readers & self.writers(file)
 
     def is_tracked(self, entry):

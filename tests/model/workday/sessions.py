@@ -169,7 +169,7 @@ def change_a_grant_during_a_write(office):
             oracle.grants[area][user] = READ
         case "none":
             office.cli(manager, "revoke", area.path, user)
-            del oracle.grants[area][user]
+            oracle.revoke(area, user)
     is_published = office.sftp(user, "close_file", opened, check=False).status == 200
     assert is_published == (user in oracle.writers(file)), f"rule 1: {user}'s session has its former grant"
     if is_published:

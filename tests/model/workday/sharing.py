@@ -30,7 +30,8 @@ def grant_or_revoke(office):
     oracle = office.oracle
     manager, area = office.pick([(ADMIN, office.share), *office.homes.items()])
     user = office.pick(user for user in office.users if user != manager)
-    if oracle.grants[area].pop(user, None):
+    if user in oracle.grants[area]:
+        oracle.revoke(area, user)
         office.cli(manager, "revoke", area.path, user)
     else:
         level = office.pick(["read", "write"])
@@ -42,7 +43,10 @@ def grant_or_revoke(office):
 def join_or_leave_the_team(office):
     user, team = office.pick(office.users[1:3]), office.oracle.team
     office.cli(ADMIN, "group", "remove" if user in team else "add", office.group, user)
-    team ^= {user}
+    if user in team:
+        office.oracle.leave_team(user)
+    else:
+        team.add(user)
     return look_around(office, user)
 
 
@@ -50,6 +54,7 @@ def look_around(office, user):
     office.oracle.learn_names()
     checks.check_names(office, user)
     checks.check_history(office, [user])
+    checks.check_links(office)
     return dict.fromkeys(office.oracle.entries)
 
 
@@ -67,7 +72,8 @@ def share_a_link(office):
     target, user = office.pick_entry()
     creator = office.pick([user, ADMIN])
     url = office.cli(creator, "share", target.path, "--uses", 0).stdout.strip()
-    office.links.append((target, creator, url.rpartition("/")[2]))
+    office.links.append((target, creator, token := url.rpartition("/")[2]))
+    office.held_by_link[token] = office.oracle.held_now()
 
 
 def use_a_link_once(office):
@@ -77,11 +83,14 @@ def use_a_link_once(office):
     assert office.get(None, target).status == 410, "rule 10: a link for one use works twice"
 
 
+def _link_id(token):
+    return hashlib.sha256(urlsafe_b64decode(token.partition(".")[0] + "==")).hexdigest()
+
+
 def copy_an_address_again(office):
     target, creator, token = office.pick(link for link in office.links if link[0].is_live)
-    link_id = hashlib.sha256(urlsafe_b64decode(token.partition(".")[0] + "==")).hexdigest()
     user = office.pick([creator, office.pick({ADMIN, *office.oracle.readers(target)})])
-    answer = office.http(user, "POST", f"/v1/links/{link_id}/address", check=False)
+    answer = office.http(user, "POST", f"/v1/links/{_link_id(token)}/address", check=False)
     if user == creator and office.get(None, f"/download/{token}").status == 200:
         assert answer.json()["token"] == token, "rule 5: the address differs"
     else:
@@ -90,9 +99,14 @@ def copy_an_address_again(office):
 
 def end_the_links(office):
     target, creator, token = link = office.pick(link for link in office.links if link[0].is_live)
-    if not target.is_tracked or (creator != ADMIN and creator not in office.oracle.readers(target)):
+    if not target.is_tracked:
         raise NotPossible
-    office.cli(creator, "share", target.path, "--end")
+    if (manager := office.manager_of(target.area)) != ADMIN and office.pick([True, False]):
+        office.cli(manager, "share", target.area.path, "--end", "--id", _link_id(token))
+    elif creator == ADMIN or creator in office.oracle.readers(target):
+        office.cli(creator, "share", target.path, "--end", "--id", _link_id(token))
+    else:
+        raise NotPossible
     office.links.remove(link)
     assert office.get(None, f"/download/{token}").status != 200, "rule 5: an ended link still works"
 
