@@ -626,7 +626,7 @@ class Scenario:
             )
 
     def add_bucket_changes(self):
-        """Add an aborted upload, pruned directories, a changed version, and suspended versioning."""
+        """Add an aborted upload, pruned directories, a changed and a deleted version, and suspended versioning."""
         s3, bucket = s3_client(self.node, "carol"), {"Bucket": "changed"}
         s3.create_bucket(**bucket)
         upload_id = s3.create_multipart_upload(**bucket, Key="aborted")["UploadId"]
@@ -639,8 +639,11 @@ class Scenario:
         s3.put_bucket_versioning(**bucket, VersioningConfiguration={"Status": "Enabled"})
         version = bucket | {"Key": "object"}
         version["VersionId"] = s3.put_object(**version, Body=b"noncurrent")["VersionId"]
+        deleted_id = s3.put_object(**bucket, Key="object", Body=b"deleted version")["VersionId"]
         s3.put_bucket_versioning(**bucket, VersioningConfiguration={"Status": "Suspended"})
         s3.put_object(**bucket, Key="object", Body=self.content("/changed/object"))
+        self.admin.set_policy("/changed", history={"keep": CENTURY})
+        s3.delete_object(**bucket, Key="object", VersionId=deleted_id)
         s3.put_object_tagging(**version, Tagging={"TagSet": [{"Key": "added", "Value": "later"}]})
         names = ("get_bucket_versioning", "list_object_versions", "list_multipart_uploads")
         self.s3_calls += [("get_object_tagging", version), *((name, bucket) for name in names)]

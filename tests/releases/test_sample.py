@@ -12,7 +12,12 @@ from tests.releases import census, schemas
 from tests.releases.installation import DATA, archives
 from tests.support.archives import unpack
 
-UNRELEASED = {"attribute :ignored-mode", "record configured-user/*"}
+UNRELEASED = {
+    "attribute :closed-at",
+    "attribute :noncurrent-since",
+    "attribute :ignored-mode",
+    "record configured-user/*",
+}
 """The kinds that are newer than the newest sample. Add a step that stores one before you list it here."""
 
 CONVERTED = {
