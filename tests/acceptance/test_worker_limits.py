@@ -56,15 +56,17 @@ def test_removed_administrator(node):
     url, upload = link_url(carol, "/", kind="download"), tus.begun(carol, 1000, path="/f")
     assert [client.request("GET", url).status for client in everywhere] == [200] * 3
     auth = node.settings["auth"]
-    key, auth["admins"] = auth["api_key_users"].pop("carol"), ["bob"]
+    del auth["api_key_users"]["carol"]
+    auth["admins"] = ["bob"]
     reload(node)
     assert [client.request("GET", url).status for client in everywhere] == [404] * 3
     bob = node.client("bob")
-    for name in ("links", "uploads"):
-        eventually(lambda name=name: bob.request("GET", f"/v1/{name}?all=true").json() == {name: []}, what=name)
-    node.settings["auth"]["api_key_users"]["carol"] = key
+    eventually(lambda: bob.request("GET", "/v1/uploads?all=true").json() == {"uploads": []}, what="no uploads")
+    node.keys["carol"] = node.settings["auth"]["api_key_users"]["carol"] = "the-key-of-another-carol"
     reload(node)
-    assert (carol.request("GET", url).status, tus.look(carol, upload).status) == (404, 404)
+    successor = node.client("carol")
+    assert (successor.request("GET", url).status, tus.look(successor, upload).status) == (404, 404)
+    assert bob.request("GET", "/v1/links?all=true").json() == {"links": []}
 
 
 def test_administrators_list_and_delete_uploads(node):

@@ -23,8 +23,8 @@ import itertools, os, signal
 from callfs.cli import main
 from callfs.fs.buckets.service import Buckets
 
-async def create(*arguments, original=Buckets.create, counter=itertools.count(1)):
-    await original(*arguments)
+async def create(*arguments, original=Buckets.create, counter=itertools.count(1), **options):
+    await original(*arguments, **options)
     if next(counter) == {commits}:
         os.kill(os.getpid(), signal.SIGKILL)
 
