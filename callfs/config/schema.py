@@ -155,6 +155,7 @@ class AuthConfig:
 
     :param numbered_keys: not a setting. A running node fills in the keys of ``api_keys`` by the user that the
         metadata store remembers for them.
+    :param store_salt: not a setting either. It is random, the same on all nodes, and unknown to users.
     """
 
     api_key_users: Annotated[Mapping[str, Keys], MapOf(USER_ID_OF_KEY, OneOrMore(SecretText(bearer=True)))] = field(
@@ -169,6 +170,7 @@ class AuthConfig:
     key_secret: Annotated[Keys, Optional(OneOrMore(SecretText()), empty_value=())] = ()
     oidc: OidcConfig = field(default_factory=OidcConfig)
     numbered_keys: Mapping[str, Keys] | None = None
+    store_salt: bytes = field(default=b"", repr=False)
 
     def keys_by_user(self) -> dict[str, Keys]:
         """Return all API keys by user. Without ``numbered_keys``, key n of ``api_keys`` gets ``api-user-<n>``."""

@@ -33,6 +33,7 @@ class Admission:
         self._pending = deque([auth])
         self._names: set[str] = set()
         self._owners: dict[Secret, str] = {}
+        self._salt = b""
 
     @property
     def has_pending(self) -> bool:
@@ -73,6 +74,7 @@ class Admission:
     def _admit(self, plan: Plan) -> None:
         self._names = set.intersection(*(set(auth.named_keys()) for auth in self._pending))
         self._owners = dict(zip(self._pending[0].api_keys, plan.recognition.owners, strict=True))
+        self._salt = plan.recognition.salt
         self.has_begun = True
 
     def admitted(self, config: Config) -> Config:
@@ -83,7 +85,8 @@ class Admission:
         if auth.root_user not in self._names:
             auth = replace(auth, root_user=None, root_password=None)
         named = {user: keys for user, keys in auth.api_key_users.items() if user in self._names}
-        return replace(config, auth=replace(auth, api_key_users=named, numbered_keys=self._numbered_keys(auth)))
+        auth = replace(auth, api_key_users=named, numbered_keys=self._numbered_keys(auth), store_salt=self._salt)
+        return replace(config, auth=auth)
 
     def _numbered_keys(self, auth: AuthConfig) -> dict[str, Keys]:
         numbered: dict[str, Keys] = {}

@@ -3,7 +3,14 @@
 from callfs.config.schema import Config
 from callfs.daemon.layers.protocols import site_settings
 from callfs.daemon.node import Node
-from callfs.daemon.settings import configured_users, encode_secrets, load_keys, load_root_password, master_secrets
+from callfs.daemon.settings import (
+    configured_users,
+    cursor_salt,
+    encode_secrets,
+    load_keys,
+    load_root_password,
+    master_secrets,
+)
 from callfs.web.links.guard import embedded_limit
 
 
@@ -42,6 +49,7 @@ def apply_users(node: Node, config: Config) -> None:
     node.filesystem.replace_users(
         configured_users(config), clean_up=node.site.ready and not node.processes.is_worker
     )
+    node.filesystem.cursor_salt = cursor_salt(config)
     node.filesystem.context.quotas.single_key_users = config.auth.single_key_users()
 
 

@@ -3,7 +3,7 @@
 from callfs.auth.authenticator import INTERNAL, ApiKeys
 from callfs.auth.root_password import RootPassword
 from callfs.config.node_token import node_token
-from callfs.config.printed_secrets import INTERNAL_SECRET, printed_settings
+from callfs.config.printed_secrets import INTERNAL_SECRET, PRINTED_SECRETS, printed_settings
 from callfs.config.schema import Config
 from callfs.config.secret import Secret
 from callfs.fs.users import Users
@@ -94,6 +94,12 @@ def master_secrets(config: Config) -> list[bytes]:
     """Return the secrets from which those of the webhooks are derived, and that encrypt second factors."""
     # A configuration from an earlier version has no key secret. Its link secret is also the same on all nodes.
     return encode_secrets((*config.auth.key_secret, *config.auth.single_use_link_secret))
+
+
+def cursor_salt(config: Config) -> bytes:
+    """Return what keeps users from decrypting the history's cursors if the link secret does not."""
+    is_printed = any(each.reveal() in PRINTED_SECRETS for each in config.auth.single_use_link_secret[:1])
+    return config.auth.store_salt if is_printed else b""
 
 
 def encode_secrets(secrets_: tuple[Secret, ...]) -> list[bytes]:

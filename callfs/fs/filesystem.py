@@ -67,6 +67,7 @@ class Filesystem:
     :ivar previews: the predictions of who gains and loses access by an operation.
     :ivar publishing: the policies and ACLs that make buckets and objects public.
     :ivar history: the deleted and overwritten content that is retained.
+    :ivar cursor_salt: an addition to the link secret, from which the key of the history's cursors is derived.
     :ivar trash_access: the grants and links of deleted entries.
     :ivar usage: the usage of directories and users.
     :ivar policies: the storage policies, history policies and quotas of directories.
@@ -102,7 +103,10 @@ class Filesystem:
         self.publishing = Publishing(context)
         self.buckets = Buckets(context)
         self.shared_uploads = SharedUploads(context, self.buckets.multipart, upload_expiry_seconds)
-        self.history = History(context, self.links, lambda: tokens.derived_key(b"history cursors"))
+        self.cursor_salt = b""
+        self.history = History(
+            context, self.links, lambda: tokens.derived_key(b"history cursors" + self.cursor_salt)
+        )
         self.trash_access = TrashAccess(context, self.links)
         self.usage = UsageReports(context, self.history)
         self.policies = Policies(context, max_keep_seconds)

@@ -7,11 +7,16 @@ import signal
 from contextlib import closing, suppress
 from hashlib import sha256
 
+import msgspec
 import paramiko
 import pytest
+from cryptography.hazmat.primitives.ciphers import Cipher
+from cryptography.hazmat.primitives.ciphers.algorithms import AES
+from cryptography.hazmat.primitives.ciphers.modes import GCM
 
 from callfs.config.node_token import node_token
 from callfs.config.secret import Secret
+from callfs.fs.links.tokens import LinkTokens
 from tests.support.advice import follows_advice
 from tests.support.daemon import Daemon, callfs, callfs_begun
 from tests.support.http import Client
@@ -197,3 +202,20 @@ def test_the_link_secret_does_not_yield_the_cookie_of_a_password(start_daemon):
     guess = base64.urlsafe_b64encode(hmac.digest(PRINTED_LINK_SECRET.encode(), message, "sha256")).rstrip(b"=")
     cookie = {"Cookie": f"callfs_link={guess.decode()}"}
     assert send(node.address, None, "GET", f"/download/{token}", None, cookie).status == 403
+
+
+def test_the_link_secret_does_not_decrypt_a_cursor(start_daemon):
+    node = start_daemon({"auth": PRINTED_AUTH, "server": {"workers": 2}, "metadata_store": {"initial_keep": "1d"}})
+    alice, target = node.client(), "/v1/history/?recursive=true&limit=1"
+    for path in ("/a", "/b", "/c"):
+        assert alice.delete(alice.stored(path)).status == 204
+    cursor = alice.request("GET", target).json()["next_cursor"]
+    clients = [node.client() for _ in range(4)]  # open connections are spread over the processes
+    assert {each.request("GET", f"{target}&cursor={cursor}").status for each in clients} == {200}
+
+    # AES-GCM is a stream cipher, so the key alone reveals the position, even if the tag is not checked.
+    key = LinkTokens([PRINTED_LINK_SECRET.encode()]).derived_key(b"history cursors")
+    sealed = base64.urlsafe_b64decode(cursor + "==")
+    position = Cipher(AES(key), GCM(sealed[:12])).decryptor().update(sealed[12:-16])
+    with pytest.raises(msgspec.DecodeError):
+        msgspec.msgpack.decode(position, type=list[str])

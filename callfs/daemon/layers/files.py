@@ -16,6 +16,7 @@ from callfs.daemon.node_jobs import GetJobs
 from callfs.daemon.process import CLOCK, random_source, wall_clock
 from callfs.daemon.settings import (
     configured_users,
+    cursor_salt,
     encode_secrets,
     master_secrets,
 )
@@ -82,6 +83,7 @@ def build_files(
         handles=Handles(context, build_scratch_space(config, disk, adapters.space_requests, context.jobs)),
         thumbnails=Thumbnails(generator, processes.procedure, recent) if config.thumbnails.enabled else None,
     )
+    filesystem.cursor_salt = cursor_salt(config)
     queries = runtime.query_threads()
     on_key_change = partial(_discard_outdated_caches, cache, context, queries, jobs)
     return Files(

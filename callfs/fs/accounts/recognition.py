@@ -59,6 +59,7 @@ class Recognition:
     :param successors: the names that now belong to somebody else, who must not inherit keys or links.
     :param dropped: the users whom this node lacks from now on.
     :param gone: those of them whom no other node has either.
+    :param salt: the salt that the records share.
     """
 
     owners: Sequence[str]
@@ -66,6 +67,7 @@ class Recognition:
     successors: Collection[str]
     dropped: Collection[str]
     gone: Collection[str]
+    salt: bytes
 
 
 def numbered_names(after: Iterable[str]) -> Iterator[str]:
@@ -128,6 +130,7 @@ def recognize(
         successors=successors,
         dropped=dropped,
         gone=[name for name in dropped if _is_gone(memory, records[name])],
+        salt=salt,
     )
 
 
