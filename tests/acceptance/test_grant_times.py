@@ -5,6 +5,7 @@ from datetime import UTC, datetime
 from types import SimpleNamespace
 
 import pytest
+from botocore.exceptions import ClientError
 
 from callfs.client import Client, FileNotFound, LinkNotFound
 from tests.acceptance.conftest import WORKERS, DaemonShare
@@ -79,11 +80,11 @@ def test_a_grant_reaches_only_later_history(node, office):
         guest.restore(f"{folder}/a-salaries")
     assert b"salaries" not in raw.request("POST", f"/v1/rollback{folder}?to={start}", b"").body
     assert guest.read(f"{folder}/file") == b"second"
-    activity = raw.request("GET", f"/v1/rollback{folder}?to={start}").json()
-    assert [each["changes"] for each in activity["devices"]] == [2]
-    raw.close()
 
     owner.write(f"{folder}/file", b"third")
+    activity = raw.request("GET", f"/v1/rollback{folder}?to={start}").json()
+    assert [each["changes"] for each in activity["devices"]] == [3]
+    raw.close()
     assert history(guest, folder) == ["file", "later"]
     office.grant("manage")
     assert history(guest, folder) == history(owner, folder)
@@ -95,6 +96,19 @@ def test_a_new_grant_starts_anew(office):
     office.grant(None)
     office.grant("write")
     assert history(office.guest, office.folder) == []
+
+
+def test_a_new_grant_reaches_no_stranded_file(office):
+    owner, guest, closed = office.owner, office.guest, f"{office.folder}/closed"
+    office.grant("write")
+    owner.mkdir(closed)
+    guest.write(f"{closed}/theirs", b"x")
+    owner.change(closed, mode=0o700)
+    owner.remove(closed, recursive=True)
+    assert "theirs" in history(guest, office.folder)
+    office.grant(None)
+    office.grant("write")
+    assert history(guest, office.folder) == []
 
 
 def test_a_groups_grant_counts_from_joining(office):
@@ -144,6 +158,9 @@ def test_s3_versions(node, office):
     )
     with refused(404, "NoSuchVersion"):
         guest.get_object(Bucket=bucket, Key="k", VersionId=old)
+    with pytest.raises(ClientError) as missing:
+        guest.head_object(Bucket=bucket, Key="gone")
+    assert marker not in str(missing.value.response)
     guest.delete_object(Bucket=bucket, Key="gone", VersionId=marker)
     guest.delete_object(Bucket=bucket, Key="null")
     with refused(403, "AccessDenied"):

@@ -149,6 +149,7 @@ def test_moves_and_grants_follow_their_sharing_policy(applied, make, policy):
     assert (queries.get(connection, "/team/closed") is None) == is_modes
     assert is_private(queries.get(connection, "/team/secret").mode)
     assert (not settings_of(queries.get(connection, "/team/bobs")).grants) == is_modes
+    assert not any(settings_of(queries.get(connection, path)).granted_at for path in ("/team", "/team/bobs"))
     assert refused(connection) == []
 
 

@@ -11,7 +11,7 @@ from callfs.fs.changes.feed import ChangeFeed
 from callfs.fs.feed_entries import latest_cursor
 from callfs.fs.session import Session
 from callfs.metadata.commands import WriteRecords
-from callfs.metadata.decisions.namespace.grants import SHARED
+from callfs.metadata.decisions.namespace.grants import SHARED, SetAccess
 from callfs.model import Level, Principal
 from tests.support.engine import ADMIN, ALICE, BOB
 from tests.support.routes import NOBODY, RouteCase
@@ -29,6 +29,14 @@ class GrantCase(RouteCase):
 
 
 class TestGrants(GrantCase):
+    async def test_a_link_works_under_a_grant_from_a_clock_that_is_ahead(self):
+        await self.put("/a/file")
+        await self.chmod("/a", "0700")
+        later = self.filesystem.context.now() + 5_000_000
+        await self.store.apply(SetAccess(at=later, principal=ALICE, path="/a", grants={"user:bob": Level.READ}))
+        link = await self.filesystem.links.issue(BOB, "/a/file", 60)
+        assert (await self.filesystem.links.find(link.token)).inode.path == "/a/file"
+
     async def test_the_explanation(self):
         await self.put("/a/b/c/file")
         await self.grant("/a", TEAM, "write")
