@@ -20,3 +20,12 @@ def check_name_form(kind: str, name: str) -> None:
     if not is_name(name) or name in (".", ".."):
         advice = "; a name with accents or spaces can be the user's display name" if kind == "user" else ""
         raise BadRequest(f"a {kind} name must be 1 to 64 of A-Z a-z 0-9 . _ @ -, and not . or ..{advice}")
+
+
+NUMBERED_PREFIX = "api-user-"
+
+
+def is_numbered(name: str) -> bool:
+    """Return whether a name is that of a key in ``auth.api_keys``."""
+    number = name.removeprefix(NUMBERED_PREFIX)
+    return number != name and number.isdecimal()

@@ -30,7 +30,7 @@ NAMES["routes"] = {
     if not re.search(" /(v1/internal|page)/", route)
 }
 
-WITHDRAWN = set()
+WITHDRAWN = {"sftp_readers_changed"}
 """The metrics and events that the manual shows, but that are gone. The changelog has the upgrade step of each."""
 
 CHANGED_DEFAULTS = {

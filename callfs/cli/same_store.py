@@ -1,11 +1,9 @@
 """Decides whether a login and a node's configuration lead to the same store."""
 
-import secrets
 from contextlib import suppress
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
-from callfs.backends.localfs.root import DataDirectory, RootUnusable
 from callfs.cli.connect import administrator_client
 from callfs.client import CallFSError, Client
 from callfs.client.daemon import DaemonFailure
@@ -42,22 +40,12 @@ def is_same_store(config: Config, login: Server) -> bool:
         return _is_own_address(config, login)
     with suppress(CallFSError, DaemonFailure), administrator_client(config, _TIMEOUT_SECONDS) as client:
         local = _ask(client)
-    if local is None:
-        return not config.server.trial and remote.id is not None and remote.id == _id_on_disk(config)
-    return local == remote
+    return local == remote  # a stopped node may hold a restored copy
 
 
 def _ask(client: Client) -> _Store:
     page = client.changes(client.me().path, rescan=True)
     return _Store(page.store_id, page.epoch)
-
-
-def _id_on_disk(config: Config) -> str | None:
-    if (root := config.backend.localfs_root_path) is not None:
-        with suppress(RootUnusable, OSError):
-            if identity := DataDirectory(root, secrets.token_bytes).identity():
-                return identity.store_id
-    return None
 
 
 def _is_own_address(config: Config, login: Server) -> bool:

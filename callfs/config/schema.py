@@ -13,6 +13,7 @@ from operator import attrgetter
 from pathlib import Path
 from typing import Annotated, Any, get_type_hints
 
+from callfs.account_rules import is_numbered
 from callfs.bucket_names import NEW_BUCKET_RULE, is_new_bucket_name
 from callfs.config import addresses
 from callfs.config.scalars import (
@@ -178,6 +179,10 @@ class AuthConfig:
         if numbered is None:
             numbered = {f"api-user-{n}": (key,) for n, key in enumerate(self.api_keys)}
         return {**self.named_keys(), **numbered}
+
+    def possible_keys(self, user: str) -> Keys:
+        """Return the keys that may be a user's. Only a running node knows whose each key in ``api_keys`` is."""
+        return self.api_keys if is_numbered(user) else self.named_keys().get(user, ())
 
     def single_key_users(self) -> frozenset[str]:
         """Return the users who have exactly one API key."""

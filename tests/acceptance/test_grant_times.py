@@ -191,6 +191,13 @@ def test_making_private_stops_the_links_of_others(office):
     assert (office.status(theirs), office.status(own)) == (404, 200)
 
 
+def test_making_private_keeps_the_links_of_a_manager(office):
+    office.grant("manage")
+    link = office.guest.share(office.folder, max_uses=0)
+    office.guest.change(office.folder, mode=0o700)
+    assert office.status(link) == 200
+
+
 def test_a_manager_sees_and_ends_all_links_into_a_directory(office):
     owner, guest, folder = office.owner, office.guest, office.folder
     office.grant("write")

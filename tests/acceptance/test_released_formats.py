@@ -126,7 +126,8 @@ def differences(before, now, where=""):
     """Yield the differences between two JSON values. Added fields are allowed."""
     if isinstance(before, dict) and isinstance(now, dict):
         for key, value in before.items():
-            if key not in ("instance_id", "sharing"):  # the node that responds, and a policy that is gone
+            # The first is the node that responds. The others are gone.
+            if key not in ("instance_id", "sharing", "restrict_new_users"):
                 yield from differences(value, now.get(key, "<missing>"), f"{where} {key}")
     elif isinstance(before, list) and isinstance(now, list) and len(before) == len(now):
         for index, pair in enumerate(zip(before, now, strict=True)):

@@ -103,4 +103,5 @@ def test_a_restored_copy_is_another_store(nodes, run, tmp_path):
     assert callfs("backup", str(tmp_path / "backup"), "-c", str(original.config_path)).returncode == 0
     with closing(Daemon(folder)) as copy:
         assert callfs("restore", str(tmp_path / "backup"), "-c", str(copy.config_path)).returncode == 0
+        run("group add copied", copy, original.origin, original.keys["carol"], status=2)
         run("group add copied", copy.start(), original.origin, original.keys["carol"], status=2)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from callfs.account_rules import MAX_PASSWORD_LENGTH, MIN_PASSWORD_LENGTH, check_name_form, is_name
+from callfs.account_rules import MAX_PASSWORD_LENGTH, MIN_PASSWORD_LENGTH, check_name_form, is_name, is_numbered
 from callfs.cli.accounts.sign_in import display_name_option, invite, second_factor, sessions
 from callfs.cli.accounts.target import Target, connected
 from callfs.cli.administrator import server_options
@@ -309,8 +309,8 @@ def _remove_from_store(target: Target, name: str) -> None:
     except CallFSError as error:
         reason = format_error(error)
     print_warning(
-        f"the stored keys and links of {name} are not deleted ({reason}). They return if the name returns with the "
-        f"same key. To delete them, run 'callfs user remove {name}' again when the daemon uses the new file"
+        f"the stored keys and links of {name} are not deleted ({reason}). Run 'callfs user remove {name}' again "
+        "when the daemon uses the new file. Until then, a user of that name would count as the same person"
     )
 
 
@@ -382,9 +382,10 @@ def _local_accounts(target: Target, local: LoadedConfig) -> tuple[Sequence[Accou
         except CallFSError as error:
             failure = CallFSError(f"stored users cannot be listed: {format_error(error)}")
     else:
-        click.echo("No daemon is running here, so stored users are not listed.", err=True)
-    accounts = {name: each for name, each in known.items() if not each.configured_keys}
-    for name, keys in auth.keys_by_user().items():
+        click.echo("No daemon is running here, so stored users and auth.api_keys are not listed.", err=True)
+    # Only the store knows the user of each key in auth.api_keys.
+    accounts = {name: each for name, each in known.items() if not each.configured_keys or is_numbered(name)}
+    for name, keys in auth.named_keys().items():
         account = known.get(name) or replace(_BLANK, user=name)
         accounts[name] = replace(account, is_admin=name in auth.administrators(), configured_keys=len(keys))
     return [accounts[name] for name in sorted(accounts)], failure

@@ -182,7 +182,7 @@ def inspect(given_file: Path | None) -> Installation:
             f"server.listen_addr is {config.server.listen_addr}, but the setup needs a TCP port. Change it to an "
             "address such as 127.0.0.1:8443, and disable callfs.socket if it is in use"
         )
-    names = [name for name in config.auth.administrators() if name in config.auth.keys_by_user()]
+    names = [name for name in config.auth.administrators() if config.auth.possible_keys(name)]
     if not names:
         raise CommandFailed(f"{path} has no administrator with a key; add a user's name to auth.admins")
     try:

@@ -9,10 +9,11 @@ import pwd
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
-from itertools import count
+from itertools import count, product
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from callfs.account_rules import is_numbered
 from callfs.cli.files.failures import format_error
 from callfs.cli.setup.listener import local_address, read_certificates
 from callfs.client import CallFSError, InvalidLogin, servers
@@ -32,7 +33,7 @@ class LoginStore:
 
     def name_for(self, config: Config, administrator: str) -> str:
         """Return the name of the administrator's login to this node. No other login is ever replaced."""
-        saved, keys = self._load(), [key.reveal() for key in config.auth.keys_by_user()[administrator]]
+        saved, keys = self._load(), [key.reveal() for key in config.auth.possible_keys(administrator)]
         own = sorted((name for name in saved if saved[name].key in keys), key=servers.DEFAULT_NAME.__ne__)
         if own or not saved:
             return own[0] if own else servers.DEFAULT_NAME
@@ -64,10 +65,10 @@ class LoginStore:
         :param others: further logins to point to the node. They keep their keys.
         :raises CommandFailed: the node does not respond, or its certificate is not trusted.
         """
-        key, problems = config.auth.keys_by_user()[administrator][0].reveal(), []
-        for ca_file in dict.fromkeys((None, config.server.cert_file, config.server.acme_ca_file)):
-            server = _login(config, key, str(ca_file) if ca_file else None)
-            if problem := _problem_with(server):
+        ca_files, problems = dict.fromkeys((None, config.server.cert_file, config.server.acme_ca_file)), []
+        for key, ca_file in product(config.auth.possible_keys(administrator), ca_files):
+            server = _login(config, key.reveal(), str(ca_file) if ca_file else None)
+            if problem := _problem_with(server, administrator):
                 problems.append(problem)
                 continue
             # Other users cannot read /etc/callfs, so they get a copy.
@@ -120,10 +121,12 @@ def _login(config: Config, key: str, ca_file: str | None) -> servers.Server:
     return servers.Server(url, key, ca_file, str(local_address(config)))
 
 
-def _problem_with(server: servers.Server) -> str | None:
+def _problem_with(server: servers.Server, user: str | None = None) -> str | None:
     try:
         with server.client(timeout_seconds=_TIMEOUT_SECONDS, patience_seconds=0) as client:
             client.stat("/")
+            if user is not None and is_numbered(user) and client.me().user != user:
+                return f"no key in auth.api_keys belongs to {user}"
     except (CallFSError, InvalidLogin) as error:
         return format_error(error)
     return None

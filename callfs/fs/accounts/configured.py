@@ -8,11 +8,11 @@ from itertools import batched
 
 from twisted.logger import Logger
 
+from callfs.account_rules import is_numbered
 from callfs.fs.accounts.recognition import (
     Memory,
     Recognition,
     is_new_node,
-    is_numbered,
     numbered_names,
     recognize,
 )

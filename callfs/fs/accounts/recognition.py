@@ -20,9 +20,9 @@ from itertools import count
 
 from msgspec.structs import replace
 
+from callfs.account_rules import NUMBERED_PREFIX, is_numbered
 from callfs.metadata.configured_users import ConfiguredUser
 
-NUMBERED_PREFIX = "api-user-"
 _MAX_DIGESTS = 1000
 """The number of a user's latest keys that are remembered. They must fit into one record."""
 
@@ -74,12 +74,6 @@ def numbered_names(after: Iterable[str]) -> Iterator[str]:
     """Yield the names for keys in ``auth.api_keys`` whose numbers are higher than those of some users."""
     numbers = [int(name.removeprefix(NUMBERED_PREFIX)) for name in after if is_numbered(name)]
     return (f"{NUMBERED_PREFIX}{number}" for number in count(max(numbers, default=-1) + 1))
-
-
-def is_numbered(name: str) -> bool:
-    """Return whether a name is that of a key in ``auth.api_keys``."""
-    number = name.removeprefix(NUMBERED_PREFIX)
-    return number != name and number.isdecimal()
 
 
 def is_new_node(records: Mapping[str, ConfiguredUser], node: str) -> bool:

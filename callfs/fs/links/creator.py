@@ -50,16 +50,21 @@ def is_shut_out(creator: Principal, link: Link, chain: Sequence[Inode], level: L
     """
     Return whether a link has stopped although its creator has ``level`` on the target, which ends a chain.
 
-    That is so if they have it only by later grants, or if the target has become private to another user.
+    That is so if they have it only by later grants, or if a directory that they do not manage has become private.
     """
-    if any(is_foreign_private(creator, each) and _closed_at(each) > link.as_of for each in chain):
-        return True
+    earlier = without_later_grants(creator, chain, link.as_of, keeps_manage=False)
+    for depth, each in enumerate(chain, 1):
+        is_closed_since = is_foreign_private(creator, each) and _closed_at(each) > link.as_of
+        if (
+            is_closed_since
+            and Access.along(without_admin(creator), earlier[:depth]).level_at(each.path) < Level.MANAGE
+        ):
+            return True
     if creator.is_admin or creator.is_limited_admin:
         if is_newly_private(creator, link, chain):
             return True
         if link.terms.kind is not LinkKind.UPLOAD:
             return False
-    earlier = without_later_grants(creator, chain, link.as_of, keeps_manage=False)
     if earlier is chain:
         return False
     path = chain[-1].path

@@ -36,6 +36,13 @@ def team(daemon, run, monkeypatch):
 
 
 @pytest.fixture
+def vault(team):
+    """A private directory of Ann's. Unlike her home, it makes the copies that leave it private."""
+    team.ann.mkdir(path := f"{team.home}/vault", private=True)
+    return path
+
+
+@pytest.fixture
 def other_server(monkeypatch):
     """Make every server name lead to the test's daemon."""
     find = servers.find_server
@@ -79,14 +86,14 @@ def test_a_round_trip_does_not_delete_a_colleagues_private_file(run, team, folde
     assert [each.name for each in team.ann.list(f"{team.share}/docs")] == ["plan", "secret"]
 
 
-def test_private_files_stay_private_and_the_command_says_so(run, team, folder):
+def test_an_upload_changes_no_readers_and_the_command_says_so(run, team, folder):
     team.ann.change(f"{team.share}/docs/plan", mode=0o600)
     create(folder, "plan", "key", "vault/page")
     run("put", "plan", f"{team.share}/docs/", user="ann")
     for name, mode in (("key", 0o600), ("vault", 0o700)):
         (folder / name).chmod(mode)
-        assert f"so {team.group} cannot read it" in run("put", name, f"{team.share}/", user="ann").stderr
-    assert remote_private(team.admin, team.share) == {"docs/plan", "key", "vault"}
+        assert f"so {team.group} can read it" in run("put", name, f"{team.share}/", user="ann").stderr
+    assert remote_private(team.admin, team.share) == {"docs/plan"}
 
 
 def test_a_copy_within_the_share_keeps_its_readers(run, team):
@@ -98,14 +105,14 @@ def test_a_copy_within_the_share_keeps_its_readers(run, team):
     assert remote_private(team.admin, team.share) == {"docs/own", "again/own"}
 
 
-def test_a_copy_from_a_home_is_private_until_it_is_shared(run, team):
-    team.ann.write(f"{team.home}/box/draft", b"draft")
-    team.ann.write(f"{team.home}/box/own", b"own", private=True)
+def test_a_copy_from_a_private_directory_is_private_until_it_is_shared(run, team, vault):
+    team.ann.write(f"{vault}/box/draft", b"draft")
+    team.ann.write(f"{vault}/box/own", b"own", private=True)
     for source in ("box/draft", "box"):
-        assert "callfs chmod o+r" in run("cp", "-r", f"{team.home}/{source}", team.share, user="ann").stderr
-    run("cp", "-r", "--share", f"{team.home}/box", f"{team.share}/open", user="ann")
-    run("cp", "-f", "--share", f"{team.home}/box/own", f"{team.share}/docs/plan", user="ann")
-    assert remote_private(team.admin, team.share) == {"draft", "box", "box/own", "open/own"}
+        assert "callfs chmod o+r" in run("cp", "-r", f"{vault}/{source}", team.share, user="ann").stderr
+    run("cp", "-r", "--share", f"{vault}/box", f"{team.share}/open", user="ann")
+    run("cp", "-f", "--share", f"{vault}/box/own", f"{team.share}/docs/plan", user="ann")
+    assert remote_private(team.admin, team.share) == {"draft", "box", "box/own", "open/own", "docs/plan"}
     with pytest.raises(FileNotFound):
         team.ben.read(f"{team.share}/box/draft")
     run("chmod", "o+r", f"{team.share}/box", user="ann")
@@ -115,12 +122,12 @@ def test_a_copy_from_a_home_is_private_until_it_is_shared(run, team):
 @pytest.mark.parametrize("count", [2, 5, 11])
 @pytest.mark.parametrize("is_retried", [False, True])
 @pytest.mark.full_if(count=5)
-def test_the_suggested_commands_share_every_private_copy(run, team, count, is_retried):
+def test_the_suggested_commands_share_every_private_copy(run, team, vault, count, is_retried):
     for number in range(count):
-        team.ann.write(f"{team.home}/docs/f{number}", b"draft")
-    notes = run("cp", "-r", f"{team.home}/docs", team.share, user="ann").stderr
+        team.ann.write(f"{vault}/docs/f{number}", b"draft")
+    notes = run("cp", "-r", f"{vault}/docs", team.share, user="ann").stderr
     if is_retried:
-        notes = run("cp", "-r", "-f", "--share", f"{team.home}/docs", team.share, user="ann").stderr
+        notes = run("cp", "-r", "-f", "--share", f"{vault}/docs", team.share, user="ann").stderr
     assert len(remote_private(team.admin, team.share)) == count
     assert f"{count - 1} more cop" in notes
     for command in re.findall(r"'callfs (chmod .*)' shares", notes):
@@ -128,17 +135,17 @@ def test_the_suggested_commands_share_every_private_copy(run, team, count, is_re
     assert remote_private(team.admin, team.share) == set()
 
 
-def test_many_private_copies_get_no_command_that_opens_their_directory(run, team):
+def test_many_private_copies_get_no_command_that_opens_their_directory(run, team, vault):
     for number in range(12):
-        team.ann.write(f"{team.home}/docs/f{number}", b"draft")
-    notes = run("cp", "-r", f"{team.home}/docs", team.share, user="ann").stderr
+        team.ann.write(f"{vault}/docs/f{number}", b"draft")
+    notes = run("cp", "-r", f"{vault}/docs", team.share, user="ann").stderr
     assert notes.endswith("11 more copies are private; 'callfs chmod o+r PATH' shares each\n")
 
 
 @pytest.mark.parametrize("name", ["box/draft", "box"])
-def test_share_says_that_an_existing_copy_stays_private(run, team, name):
-    team.ann.write(f"{team.home}/box/draft", b"draft")
-    arguments = ("-r", f"{team.home}/{name}", team.share)
+def test_share_says_that_an_existing_copy_stays_private(run, team, vault, name):
+    team.ann.write(f"{vault}/box/draft", b"draft")
+    arguments = ("-r", f"{vault}/{name}", team.share)
     first = run("cp", *arguments, user="ann").stderr
     assert f"so {team.group} cannot read it" in first
     assert run("cp", "-f", "--share", *arguments, user="ann").stderr == first
@@ -157,10 +164,10 @@ def test_an_upload_says_that_an_overwritten_file_stays_private(run, team, folder
     assert f"so {team.group} cannot read it" in run("put", "plan", f"{team.share}/docs/", user="ann").stderr
 
 
-def test_a_private_directory_that_merges_into_a_shared_one_exposes_nothing(run, team):
-    team.ann.write(f"{team.home}/docs/draft", b"draft")
+def test_a_private_directory_that_merges_into_a_shared_one_exposes_nothing(run, team, vault):
+    team.ann.write(f"{vault}/docs/draft", b"draft")
     team.admin.set_grants(f"{team.share}/docs", {team.group: "write"})
-    run("cp", "-r", f"{team.home}/docs", team.share, user="ann")
+    run("cp", "-r", f"{vault}/docs", team.share, user="ann")
     with pytest.raises(PermissionDenied):
         team.ben.read(f"{team.share}/docs/draft")
 
@@ -172,22 +179,22 @@ def test_new_entries_deep_in_a_downloaded_share_are_reported(run, team, folder):
 
 
 @pytest.mark.parametrize("options", [(), ("--share",)])
-def test_a_copy_leaves_an_existing_directory_shared_and_its_new_entries_private(run, team, options):
+def test_a_copy_leaves_an_existing_directory_shared_and_its_new_entries_private(run, team, vault, options):
     for name in ("docs/draft", "docs/sub/draft"):
-        team.ann.write(f"{team.home}/{name}", b"draft")
+        team.ann.write(f"{vault}/{name}", b"draft")
     team.ann.mkdir(f"{team.share}/docs/sub")
-    team.ann.change(f"{team.home}/docs/sub", mode=0o700)
-    assert "stays readable" in run("cp", "-r", *options, f"{team.home}/docs", team.share, user="ann").stderr
+    team.ann.change(f"{vault}/docs/sub", mode=0o700)
+    assert "stays readable" in run("cp", "-r", *options, f"{vault}/docs", team.share, user="ann").stderr
     assert remote_private(team.admin, team.share) == {"docs/sub/draft"} | (set() if options else {"docs/draft"})
     assert team.ben.read(f"{team.share}/docs/plan") == b"plan"
 
 
 @pytest.mark.parametrize("server", ["", "other:"])
-def test_a_copy_onto_the_root_of_a_share_exposes_nothing(run, team, other_server, server):
+def test_a_copy_onto_the_root_of_a_share_exposes_nothing(run, team, vault, other_server, server):
     for name in ("existing", "new", "sub/new", "docs/plan", "docs/new"):
-        team.ann.write(f"{team.home}{team.share}/{name}", b"secret")
+        team.ann.write(f"{vault}{team.share}/{name}", b"secret")
     team.ann.write(f"{team.share}/existing", b"old")
-    notes = run("cp", "-r", "-f", team.home + team.share, f"{server}/", user="ann").stderr
+    notes = run("cp", "-r", "-f", vault + team.share, f"{server}/", user="ann").stderr
     assert remote_private(team.admin, team.share) == {"existing", "new", "sub", "docs/plan", "docs/new"}
     assert f"{team.share} stays readable by {team.group}" in notes
     assert all(f"{team.share}/{name} is private" in notes for name in ("existing", "docs/plan"))
@@ -238,7 +245,7 @@ def test_share_is_refused_without_a_source(alice, home):
 
 def test_suggested_commands_name_the_server(run, team, folder, files, home, other_server):
     create(folder, "a key").joinpath("a key").chmod(0o600)
-    assert f"chmod o+r 'work:{team.share}/a key'" in run("put", "a key", f"work:{team.share}/", user="ann").stderr
+    assert f"chmod o-r 'work:{team.share}/a key'" in run("put", "a key", f"work:{team.share}/", user="ann").stderr
     files.mkdir(f"{home}/d")
     run("grant", f"{home}/d", "bob", "write")
     assert f"chmod o-r work:{home}/d'" in run("revoke", f"work:{home}/d", "bob").stderr
@@ -271,7 +278,7 @@ def test_a_link_omits_other_users_private_entries(run, team, daemon):
     listing = stranger.request("GET", f"{whole}/").body
     assert (b"docs" in listing, b"photo" in listing, b"album" in listing) == (True, False, False)
     archive = zipfile.ZipFile(io.BytesIO(stranger.request("GET", f"{whole}/?archive=zip").body))
-    assert {name.partition("/")[2] for name in archive.namelist()} == {"", "docs/", "docs/plan", "own"}
+    assert {name.partition("/")[2] for name in archive.namelist()} == {"", "docs/", "docs/plan"}
     assert team.ann.access(f"{team.share}/photo").links == ()
     assert stranger.request("GET", link(run, f"{team.share}/photo")).status == 200, "this one is deliberate"
     stranger.close()
