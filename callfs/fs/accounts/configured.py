@@ -29,6 +29,7 @@ from callfs.storage.cluster_state import ALIVE_SECONDS
 from callfs.storage.context import microseconds
 
 _SALT_BYTES = 16
+_ITERATIONS = 30_000
 
 _log = Logger()
 
@@ -47,7 +48,8 @@ class Plan:
 
 def _digest(salt: bytes, key: str) -> bytes:
     # A person may have chosen the key, so a guess must be slow. Each start hashes every key, in about 10 ms.
-    return hashlib.scrypt(key.encode(), salt=salt, n=2**12, r=8, p=1, dklen=16)
+    # The allocator would keep the memory of scrypt or Argon2, which an idle node otherwise never needs.
+    return hashlib.pbkdf2_hmac("sha256", key.encode(), salt, _ITERATIONS, dklen=16)
 
 
 class ConfiguredUsers:
