@@ -21,7 +21,7 @@ from callfs.cli.files.failures import (
     format_error,
     is_fatal,
 )
-from callfs.cli.files.local_tree import RENAME_NAME, fold
+from callfs.cli.files.local_tree import RENAME_NAME, LocalTree, fold
 from callfs.cli.files.pairing import Pair, pair_entries
 from callfs.cli.files.private_copies import PrivateCopies
 from callfs.cli.files.selection import MAX_PATHS, Selection
@@ -598,7 +598,7 @@ class Synchronizer:
             return None
         if pair.inherited == PRIVATE or not pair.source.private:
             return pair.inherited
-        return LOCAL if pair.source.entry is None else PRIVATE
+        return LOCAL if isinstance(self._source, LocalTree) else PRIVATE
 
     def _is_private(self, pair: Pair) -> bool:
         """Return whether a copy must be private. With the intent ``local``, only the server can tell."""

@@ -9,6 +9,7 @@ from typing import Literal
 import msgspec
 from twisted.internet.task import deferLater
 
+from callfs.account_rules import is_numbered
 from callfs.errors import (
     AuthenticationFailed,
     CallFSError,
@@ -17,7 +18,6 @@ from callfs.errors import (
     PermissionDenied,
     ServiceUnavailable,
 )
-from callfs.fs.accounts.recognition import is_numbered
 from callfs.fs.context import FileContext
 from callfs.fs.leftovers import release_locks
 from callfs.fs.users import TRUST_SECONDS

@@ -54,7 +54,8 @@ def is_shut_out(creator: Principal, link: Link, chain: Sequence[Inode], level: L
     """
     earlier = without_later_grants(creator, chain, link.as_of, keeps_manage=False)
     for depth, each in enumerate(chain, 1):
-        is_closed_since = is_foreign_private(creator, each) and _closed_at(each) > link.as_of
+        if not is_foreign_private(creator, each) or _closed_at(each) <= link.as_of:
+            continue
         if (
             is_closed_since
             and Access.along(without_admin(creator), earlier[:depth]).level_at(each.path) < Level.MANAGE
