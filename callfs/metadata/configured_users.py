@@ -14,6 +14,8 @@ class ConfiguredUser(msgspec.Struct, frozen=True, kw_only=True):
     :param was_absent: whether a node has dropped the user, or has first started without them, since a node last
         loaded a configuration with them.
     :param position: for a user of ``auth.api_keys``, the latest place in that list.
+    :param unrecorded_nodes: the nodes that were registered when the store first remembered a configuration, and
+        have loaded none since, sorted. Only their keys in ``auth.api_keys`` may get a user by position.
     """
 
     salt: bytes
@@ -21,6 +23,7 @@ class ConfiguredUser(msgspec.Struct, frozen=True, kw_only=True):
     nodes: tuple[str, ...]
     was_absent: bool
     position: int
+    unrecorded_nodes: tuple[str, ...] = ()
 
 
 CONFIGURED_USERS = RecordKind("configured-user", ConfiguredUser)

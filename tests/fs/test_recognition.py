@@ -10,19 +10,21 @@ from callfs.fs.accounts.recognition import NUMBERED_PREFIX, Memory, numbered_nam
 
 
 class Store:
-    """The records of a cluster. A key is one letter."""
+    """The records of a cluster. A key is one letter. ``traces`` has the numbers of the users who own files."""
 
-    def __init__(self):
+    def __init__(self, traces=""):
+        self.traces = {NUMBERED_PREFIX + number for number in traces}
         self.records, self.nodes, self.stopped = {}, set(), set()
 
     def load(self, listed="", node="1", **named):
         self.nodes.add(node)
+        unused = (name for name in numbered_names(self.records) if name not in self.traces)
         memory = Memory(
             records=self.records,
             node=node,
             registered=self.nodes,
             active=self.nodes - self.stopped,
-            unused_names=list(islice(numbered_names(self.records), len(listed))),
+            unused_names=list(islice(unused, len(listed))),
         )
         found = recognize(memory, {"admin": "*", **named}, listed, lambda salt, key: salt + key.encode(), b"salt")
         self.records = self.records | dict(found.records)
@@ -86,8 +88,28 @@ def test_an_outdated_node_does_not_make_the_leaver_replaceable():
 
 
 def test_the_first_start_of_each_node_records_its_order():
-    store = Store()
-    assert [store.numbers("A", "1"), store.numbers("ABC", "2")] == ["0", "012"]
+    store = Store(traces="012")
+    store.nodes = {"1", "2", "3"}
+    lists = {"1": "", "2": "A", "3": "ABC"}
+    assert [store.numbers(listed, node) for node, listed in lists.items()] == ["", "0", "012"]
+
+
+@pytest.mark.parametrize("node", ["1", "new"])
+@pytest.mark.parametrize(("first", "later", "numbers"), [("", "X", "2"), ("A", "AX", "02")])
+def test_a_later_key_is_not_a_user_who_left_before_the_first_start(node, first, later, numbers):
+    store = Store(traces="01")
+    store.load(first)
+    assert store.numbers(later, node) == numbers
+
+
+def test_a_node_that_registers_again_has_no_second_first_start():
+    store = Store(traces="01")
+    store.nodes = {"1", "2"}
+    for node in "12":
+        store.load("A", node)
+    store.nodes.remove("2")
+    store.load("A", "1")
+    assert store.numbers("AX", "2") == "02"
 
 
 def test_an_unchanged_configuration_writes_nothing():

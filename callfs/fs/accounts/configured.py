@@ -104,7 +104,8 @@ class ConfiguredUsers:
         for name in recognition.dropped:
             if await REMOVED_USERS.read(context.metadata, name) is None:
                 writes.append(REMOVED_USERS.create(name, context.now()))
-        for name, record in recognition.records.items():
+        # The first batch ends a node's first start, after which no key gets a user by position.
+        for name, record in sorted(recognition.records.items(), key=lambda item: not is_numbered(item[0])):
             old = plan.stored.get(name)
             writes.append(CONFIGURED_USERS.create(name, record) if old is None else old.replace(record))
         for batch in batched(writes, MAX_RECORD_WRITES, strict=False):

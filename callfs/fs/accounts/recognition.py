@@ -118,6 +118,10 @@ def recognize(
     for name in dropped:
         old = memory.records[name]
         records[name] = replace(old, nodes=_other_nodes(memory, old), was_absent=True)
+
+    unrecorded = tuple(sorted(_unrecorded_nodes(memory) - {memory.node}))
+    outdated = {name: old for name, old in memory.records.items() if memory.node in old.unrecorded_nodes}
+    records = {name: replace(each, unrecorded_nodes=unrecorded) for name, each in (outdated | records).items()}
     return Recognition(
         owners=owners,
         records={name: record for name, record in records.items() if record != memory.records.get(name)},
@@ -137,6 +141,13 @@ def _other_nodes(memory: Memory, record: ConfiguredUser) -> tuple[str, ...]:
     return tuple(node for node in record.nodes if node != memory.node and node in memory.registered)
 
 
+def _unrecorded_nodes(memory: Memory) -> set[str]:
+    """Return the nodes that are older than the store's memory, and have yet to record their first configuration."""
+    if not any(record.nodes for record in memory.records.values()):
+        return {memory.node, *memory.registered}
+    return {node for record in memory.records.values() for node in record.unrecorded_nodes}
+
+
 def _previous_users(memory: Memory) -> list[str]:
     """Return the users in this node's previous configuration. A new node continues that of the others."""
     if is_new_node(memory.records, memory.node):
@@ -147,10 +158,6 @@ def _previous_users(memory: Memory) -> list[str]:
 def _owners(memory: Memory, listed: Sequence[str], digest: Digest) -> list[str]:
     """Return the user of each key in ``auth.api_keys``."""
     records = {name: record for name, record in memory.records.items() if is_numbered(name)}
-    by_position = [f"{NUMBERED_PREFIX}{position}" for position in range(len(listed))]
-    if not records:
-        return by_position
-
     salts = {record.salt for record in records.values()}
     by_digest = {each: name for name, record in records.items() for each in record.digests}
     known = [next(filter(None, (by_digest.get(digest(salt, key)) for salt in salts)), None) for key in listed]
@@ -158,8 +165,9 @@ def _owners(memory: Memory, listed: Sequence[str], digest: Digest) -> list[str]:
     owners = _with_rotations(known, sorted(previous, key=lambda name: records[name].position))
 
     # A node may have had a longer list before the store remembered any.
+    by_position = [f"{NUMBERED_PREFIX}{position}" for position in range(len(listed))]
     is_in_order = all(owner in (None, name) for owner, name in zip(owners, by_position, strict=True))
-    if is_in_order and is_new_node(memory.records, memory.node):
+    if is_in_order and memory.node in _unrecorded_nodes(memory):
         owners = [owner if name in records else name for owner, name in zip(owners, by_position, strict=True)]
     taken = set(owners)
     unused = (name for name in memory.unused_names if name not in taken)
