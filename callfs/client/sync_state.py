@@ -24,6 +24,7 @@ class SyncState:
     :ivar problem: why the sync is behind, if it is.
     :ivar needs_action: whether the problem is more than an outage.
     :ivar excludes: the patterns of the entries that the sync leaves out. Other users get an empty list.
+    :ivar has_hidden_excludes: whether there are patterns, but they are another user's. It is ignored when saving.
     """
 
     session: str
@@ -36,6 +37,7 @@ class SyncState:
     problem: str = ""
     needs_action: bool = False
     excludes: list[str] = field(default_factory=list)
+    has_hidden_excludes: bool = False
 
 
 class SyncMethods(BaseClient):

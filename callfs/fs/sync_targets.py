@@ -23,6 +23,7 @@ class SyncReport(Struct, frozen=True, kw_only=True):
 
     :param lag_seconds: the time since the directory had all changes, if it is known. Unlike a timestamp, it does
         not depend on the clock of the process.
+    :param has_hidden_excludes: whether the reader is not shown the patterns that exist. It is not saved.
     """
 
     session: str
@@ -35,6 +36,7 @@ class SyncReport(Struct, frozen=True, kw_only=True):
     problem: str
     needs_action: bool
     excludes: list[str] = []
+    has_hidden_excludes: bool = False
 
 
 class SyncTargets:
@@ -61,6 +63,7 @@ class SyncTargets:
             problem=target.problem if is_own else "",
             needs_action=target.needs_action,
             excludes=target.excludes if is_own else [],
+            has_hidden_excludes=bool(target.excludes) and not is_own,
         )
 
     async def save(self, principal: Principal, path: str, report: SyncReport, take_over: bool) -> None:

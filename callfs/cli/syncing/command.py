@@ -71,7 +71,8 @@ from callfs.runtime.portable import WINDOWS
     "dropped",
     multiple=True,
     metavar="PATTERN",
-    help="With --two-way or --watch: stop excluding a pattern of an earlier run. Can be repeated.",
+    help="Do not apply a pattern that an earlier run has kept. --two-way and --watch also stop keeping it. "
+    "Can be repeated.",
 )
 @click.option(
     "--share",
@@ -140,8 +141,10 @@ def sync(
         source, target = (each if is_remote(each) else local_argument(each) for each in (source, target))
         if notify is not None and not (two_way and watch):
             raise UsageFailure("--notify requires --two-way and --watch")
-        if dropped and (forget or not (two_way or watch)):
-            raise UsageFailure("--drop-exclude requires --two-way or --watch, and cannot be combined with --forget")
+        if dropped and (forget or not (two_way or is_remote(source))):
+            raise UsageFailure(
+                "--drop-exclude requires --two-way or a SOURCE on a server, and cannot be combined with --forget"
+            )
         patterns = ExcludeOptions(excludes, dropped)
         if two_way:
             one_way = {"--delete": delete, "--allow-empty": allow_empty, "--checksum": checksum, "--share": share}

@@ -59,12 +59,42 @@ class SourceCheck:
 
 
 def with_saved_excludes(task: Task, patterns: ExcludeOptions, failures: Failures) -> Task:
-    """Return a task that also has the patterns with which its target follows a source, if it does."""
+    """
+    Return a task that also has the patterns with which its target follows its source, if it does.
+
+    :raises UsageFailure: those patterns are another user's, and this run has none of its own.
+    """
     saved = None
     with suppress(PermissionError):  # the run itself reports a refused key, and one that only appends has no state
         saved = store_of(task).load()
-    excludes = Excludes(patterns.applied_to([] if saved is None else saved.excludes, failures.note))
-    return replace(task, options=replace(task.options, excludes=excludes))
+    kept: list[str] = []
+    if saved is not None and (saved.excludes or saved.has_hidden_excludes) and _may_be_source(task, saved):
+        if saved.has_hidden_excludes and not patterns.added:
+            raise UsageFailure(
+                "another user's --watch into this target excludes entries, and only that user can see the "
+                "patterns; repeat them all with --exclude, or end them by running this command once with --forget"
+            )
+        kept = saved.excludes
+    applied = patterns.applied_to(kept, failures.note)
+    if inherited := ", ".join(f"'{each}'" for each in applied if each not in patterns.added):
+        failures.note(
+            f"excluding {inherited}, as an earlier --watch did; add --drop-exclude PATTERN to include one, or end "
+            "them all by running this command once with --forget"
+        )
+    return replace(task, options=replace(task.options, excludes=Excludes(applied)))
+
+
+def _may_be_source(task: Task, saved: SyncState) -> bool:
+    """Return whether a task reads the saved source. Under another URL, only the store's ID can rule that out."""
+    feed = _feed_of(task)
+    if saved.source == feed.name[:_MAX_NAME]:
+        return True
+    if not _has_same_path(feed, saved):
+        return False
+    store_id = None
+    with suppress(FileNotFound, PermissionDenied):  # the run itself reports a source that cannot be read
+        store_id = feed.present().store_id
+    return store_id is None or saved.store_id in (None, store_id)
 
 
 def start_watching(task: Task, failures: Failures) -> Follower:
@@ -94,8 +124,12 @@ def start_watching(task: Task, failures: Failures) -> Follower:
 def _check_source(feed: Feed, saved: SyncState) -> None:
     """Refuse another store than the saved one, and another directory than the one that a target follows."""
     feed.read(saved, limit=1)
-    if saved.is_watching and saved.source.split("/", 3)[3:] != feed.name[:_MAX_NAME].split("/", 3)[3:]:
+    if saved.is_watching and not _has_same_path(feed, saved):
         raise SourceReplaced(f"the target follows {saved.source}, not {feed.name}")
+
+
+def _has_same_path(feed: Feed, saved: SyncState) -> bool:
+    return saved.source.split("/", 3)[3:] == feed.name[:_MAX_NAME].split("/", 3)[3:]
 
 
 def _feed_of(task: Task) -> Feed:

@@ -31,6 +31,7 @@ class SyncState(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     :param problem: why the sync is behind, if it is. Other users get an empty string.
     :param needs_action: whether the problem is more than an outage.
     :param excludes: the patterns of the entries that the sync leaves out. Other users get an empty list.
+    :param has_hidden_excludes: whether there are patterns, but they are another user's. It is ignored when saving.
     """
 
     session: _Id
@@ -43,6 +44,7 @@ class SyncState(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     problem: _Text = ""
     needs_action: bool = False
     excludes: Annotated[list[_Text], Meta(max_length=1000)] = []
+    has_hidden_excludes: bool = False
 
 
 class SyncUpdate(JsonBody, frozen=True):

@@ -307,10 +307,64 @@ def test_a_target_keeps_its_patterns(run, files, site, tmp_path, is_local):
     target = str(tmp_path / "copy") if is_local else site.pair[1]
     site.follow(target, excludes=["secret"]).close()
     site.write("new")
-    run("sync", "--delete", site.pair[0], target)
-    copied = local_snapshot(tmp_path / "copy") if is_local else remote_snapshot(files, site.copy)
-    assert set(copied) == {"keep", "new"}
-    assert "requires --two-way or --watch" in run("sync", "--drop-exclude", "secret", *site.pair, status=2).stderr
+
+    def copied():
+        return set(local_snapshot(tmp_path / "copy") if is_local else remote_snapshot(files, site.copy))
+
+    note = run("sync", "--delete", site.pair[0], target).stderr
+    assert copied() == {"keep", "new"}
+    assert all(each in note for each in ("'secret'", "--drop-exclude", "--forget"))
+    assert run("sync", "--exclude", "secret", site.pair[0], target).stderr == ""
+
+    assert run("sync", "--drop-exclude", "secret", site.pair[0], target).stderr == ""
+    assert copied() == {"keep", "new", "secret"}
+    site.write("a/secret")
+    assert "'secret'" in run("sync", site.pair[0], target).stderr
+    assert "a/secret" not in copied()
+    run("sync", "--forget", site.pair[0], target)
+    assert run("sync", site.pair[0], target).stderr == ""
+    assert "a/secret" in copied()
+
+
+def test_an_upload_has_no_pattern_to_drop(run, site, tmp_path):
+    refusal = run("sync", "--drop-exclude", "secret", str(tmp_path), site.pair[1], status=2)
+    assert "requires --two-way or a SOURCE on a server" in refusal.stderr
+
+
+def test_the_patterns_do_not_apply_to_another_source(run, files, home, site):
+    site.follow(excludes=["secret"]).close()
+    files.write(f"{home}/other/secret", b"")
+    assert run("sync", f"main:{home}/other", site.pair[1]).stderr == ""
+    assert set(remote_snapshot(files, site.copy)) == {"keep", "secret"}
+
+
+@pytest.mark.parametrize("is_same_store", [False, True])
+def test_the_patterns_follow_the_store_to_another_url(run, files, site, is_same_store):
+    site.write("secret")
+    site.follow(excludes=["secret"]).close()
+    saved = files.sync_state(site.copy)
+    moved = replace(saved, source=f"https://old.example{site.main}")
+    files.save_sync_state(site.copy, moved if is_same_store else replace(moved, store_id="another"))
+    run("sync", *site.pair)
+    assert ("secret" in remote_snapshot(files, site.copy)) != is_same_store
+
+
+def test_another_user_must_repeat_or_end_the_patterns(run, files, home, site):
+    site.write("gifts/bike")
+    files.write(f"{site.copy}/gifts/own", b"")
+    site.follow(excludes=["/gifts/"]).close()
+    files.set_grants(home, {"user:bob": "write"})
+    before, pair = remote_snapshot(files, site.copy), (site.pair[0], f"bob:{site.copy}")
+    for options in ([], ["--delete"], ["--drop-exclude", "/gifts/"], ["--watch", "--delete"]):
+        refusal = run("sync", *options, *pair, status=2).stderr
+        assert ("--exclude" in refusal, "--forget" in refusal, "gifts" in refusal) == (True, True, False)
+    run("sync", "--delete", "--exclude", "/gifts/", *pair)
+    assert remote_snapshot(files, site.copy) == before
+    assert files.sync_state(site.copy).excludes == ["/gifts/"]
+
+    run("sync", "--forget", *pair)
+    run("sync", *pair)
+    assert "gifts/bike" in remote_snapshot(files, site.copy)
 
 
 def test_a_move_leaves_excluded_entries_of_the_target_in_place(files, site):
