@@ -189,7 +189,9 @@ class TestVisibility(HistoryCase):
         item = await self.remove("/team/f", CARL)
         await self.refused(PermissionDenied, self.history.open(CARL, item.path, item.version))
         await self.put("/team/f", b"other")
-        await self.history.restore(CARL, "/team/f", item.version, overwrite=True)
+        await self.refused(PermissionDenied, self.history.restore(CARL, "/team/f", item.version, overwrite=True))
+        await self.remove("/team/f", CARL)
+        await self.history.restore(CARL, "/team/f", item.version)
         await self.refused(PermissionDenied, self.filesystem.session(CARL).open("/team/f"))
         assert await self.content("/team/f") == b"content"
 

@@ -245,7 +245,7 @@ class TestPrivacy(IdentityCase):
         await self.share("/team", CARL, DORA)
         await self.share("/carl", CARL, level=Level.MANAGE)
         await self.writes("/team/f", b"1", b"2", principal=DORA)
-        await self.rename("/team/f", "/carl/f", CARL)
+        await self.rename("/team/f", "/carl/f", ADMIN)
         assert await self.paths(DORA) == []
         assert await self.versions("/carl/f", CARL) == [b"1"]
         page = await self.history.purge(CARL, "/carl", recursive=True)
@@ -478,7 +478,7 @@ class TestPrivacy(IdentityCase):
         await self.share("/team", CARL, DORA)
         await self.put("/team/f", b"1", principal=CARL)
         await self.save("/team/f", b"2", principal=DORA)
-        await self.chmod("/team/f", 0o600)
+        await self.filesystem.session(ADMIN).set_attributes("/team/f", AttributeChanges(owner="dora", mode=0o600))
         await self.refused(PermissionDenied, self.history.restore(CARL, "/team/f", overwrite=True))
         await self.refused(PermissionDenied, self.history.restore(CARL, "/team/f", destination="/team/g"))
 
@@ -487,7 +487,8 @@ class TestPrivacy(IdentityCase):
         await self.put("/team/f", b"1", principal=DORA, mode=0o600)
         await self.put("/team/f", b"2", principal=DORA)
         await self.chmod("/team/f", 0o644)
-        await self.history.restore(CARL, "/team/f", overwrite=True)
+        await self.refused(PermissionDenied, self.history.restore(CARL, "/team/f", overwrite=True))
+        await self.history.restore(DORA, "/team/f", overwrite=True)
         [replaced] = await self.listed(DORA)
         await self.assert_unreadable(CARL, replaced)
 
@@ -495,7 +496,7 @@ class TestPrivacy(IdentityCase):
         await self.share("/team", CARL, DORA)
         await self.put("/team/f", b"1", principal=CARL)
         await self.save("/team/f", b"2", principal=DORA)
-        await self.chmod("/team/f", 0o600)
+        await self.filesystem.session(ADMIN).set_attributes("/team/f", AttributeChanges(owner="dora", mode=0o600))
         await self.history.restore(DORA, "/team/f", overwrite=True)
         assert await self.content("/team/f", DORA) == b"1"
         await self.refused(PermissionDenied, self.filesystem.session(CARL).open("/team/f"))
@@ -505,7 +506,7 @@ class TestPrivacy(IdentityCase):
         await self.writes("/team/f", b"secret", b"public", principal=CARL, mode=0o600)
         await self.chmod("/team/f", 0o644)
         await self.save("/team/f", b"3", principal=DORA)
-        await self.chmod("/team/f", 0o600)
+        await self.filesystem.session(ADMIN).set_attributes("/team/f", AttributeChanges(owner="dora", mode=0o600))
         version = (await self.listed(ADMIN, "/team/f"))[-1].version
         await self.refused(Conflict, self.history.restore(ADMIN, "/team/f", version, overwrite=True))
         assert (await self.history.restore(ADMIN, "/team/f", version, "/team/g")).inode.owner == "carl"
@@ -740,7 +741,7 @@ class TestRenames(IdentityCase):
         await self.share("/carl", CARL)
         await self.put("/team/f", principal=DORA)
         to = await self.moment()
-        await self.rename("/team/f", "/carl/secret", CARL)
+        await self.rename("/team/f", "/carl/secret", ADMIN)
         assert "secret" not in (await self.roll_back("/team", to, DORA, renames=True))[1]["/team/f"]
         problems = (await self.roll_back("/team", to, CARL, renames=True))[1]
         assert problems == {"/team/f": "it was moved to /carl/secret, outside /team"}

@@ -5,6 +5,7 @@ from unittest import mock
 from msgspec.structs import replace
 
 from callfs.errors import BadRequest, FileNotFound, NotFound, PermissionDenied
+from callfs.fs.grants import change_grants
 from callfs.fs.history.access_report import AccessReport
 from callfs.fs.history.batch import Batch
 from callfs.fs.history.limited.selection import Selection
@@ -427,6 +428,7 @@ class TestPermissions(Case):
 
     async def test_the_fate_of_what_left_for_a_home_stays_hidden(self):
         await self.share("/secret", OWNER)
+        await change_grants(self.filesystem.context, ADMIN, "/s", {f"user:{OWNER.user}": Level.MANAGE})
         to = await self.originals("a")
         await self.mkdir("/s/new", LAPTOP)
         await self.put("/s/new/photo", b"photo", MEMBER)

@@ -118,8 +118,10 @@ class TestUnfinished(HandlesCase):
         await self.share(Level.MANAGE)
         await self.put("/share/f")
         await self.interrupt("/share/f", b"draft")
-        await self.filesystem.history.restore(GUEST, "/share/f.unfinished", None, "/share/f", True)
-        await self.refused(PermissionDenied, self.content("/share/f", GUEST))
+        restore = self.filesystem.history.restore
+        await self.refused(PermissionDenied, restore(GUEST, "/share/f.unfinished", None, "/share/f", True))
+        await restore(GUEST, "/share/f.unfinished", None, "/share/g")
+        await self.refused(PermissionDenied, self.content("/share/g", GUEST))
 
     async def test_restoring_it_needs_the_permission_to_create(self):
         await self.put("/f")

@@ -56,10 +56,7 @@ def is_shut_out(creator: Principal, link: Link, chain: Sequence[Inode], level: L
     for depth, each in enumerate(chain, 1):
         if not is_foreign_private(creator, each) or _closed_at(each) <= link.as_of:
             continue
-        if (
-            is_closed_since
-            and Access.along(without_admin(creator), earlier[:depth]).level_at(each.path) < Level.MANAGE
-        ):
+        if Access.along(without_admin(creator), earlier[:depth]).level_at(each.path) < Level.MANAGE:
             return True
     if creator.is_admin or creator.is_limited_admin:
         if is_newly_private(creator, link, chain):
