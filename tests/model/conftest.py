@@ -21,6 +21,7 @@ SEEDS_PER_DAEMON = 10
 
 def new_daemon(folder, is_current, changes=None, wrapper=()):
     settings = {
+        "metadata_store": {"initial_keep": "7d"},
         "limits": {**ROOMY_LIMITS, **(PROTECTION if is_current else {})},
         "log": {"level": "warn"},
         **sftp_settings(),
