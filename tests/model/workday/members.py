@@ -35,7 +35,9 @@ def upload_with_an_intent(office):
     if is_new := office.pick([True, False]):
         file = Entry(file.parent, office.new_name(".txt"), owner=user)
     intent = office.pick(["keep", "private", "local"])
-    closes = intent == "private"
+    is_public = file.area is office.share and office.published.prefix is not None
+    is_public = is_public and not office.published.is_suspended and not file.private_to
+    closes = intent == "private" or (intent == "local" and is_new and is_public)
     if closes and file.owner != user and office.manager_of(file.area) == user:
         raise NotPossible  # the manager would lose access to the file
     target, headers = office.pick(["/v1/files", "/dav"]) + file.path, {"X-CallFS-Readers": intent}
