@@ -106,12 +106,17 @@ class PrintedGuard:
         if not self.allows(secret, client_address, headers):
             raise AuthenticationFailed(refusal_text(self.settings[secret]))
 
-    async def check_internal(self, secret: str, client_address: str, headers: Iterable[str]) -> None:
-        """Like :meth:`check`, but also accept the other nodes."""
+    async def allows_internal(self, secret: str, client_address: str, headers: Iterable[str]) -> bool:
+        """Like :meth:`allows`, but also accept the other nodes."""
         if self.allows(secret, client_address, headers):
-            return
+            return True
         if not is_proxied(headers) and (address := _parse(client_address)) is not None:
             for nodes in self.peers:
                 if await nodes.includes(address):
-                    return
-        self.check(secret, client_address, headers)
+                    return True
+        return False
+
+    async def check_internal(self, secret: str, client_address: str, headers: Iterable[str]) -> None:
+        """Like :meth:`check`, but also accept the other nodes."""
+        if not await self.allows_internal(secret, client_address, headers):
+            self.check(secret, client_address, headers)

@@ -9,7 +9,7 @@ from twisted.logger import Logger
 
 from callfs.cluster.interfaces import ITransport, PeerIdentity
 from callfs.cluster.settings import ClusterSettings
-from callfs.cluster.transport.handshake import HandshakeRefused
+from callfs.cluster.transport.handshake import ADDRESS_REFUSED, HandshakeRefused
 from callfs.cluster.transport.link import RequestNotSent
 from callfs.errors import CannotTakePart
 from callfs.raft.core import Core
@@ -104,7 +104,9 @@ class ClusterFormation:
                 peer = await self._transport.probe(address, node_id, PROBE_SECONDS)
             except (HandshakeRefused, RequestNotSent) as error:
                 explanation = explain_refusal(error) if isinstance(error, HandshakeRefused) else None
-                if explanation is not None:
+                # The peer may be unable to resolve this node's name yet.
+                is_unknown = isinstance(error, HandshakeRefused) and error.reason == ADDRESS_REFUSED
+                if explanation is not None and not is_unknown:
                     raise BootstrapFailed(
                         f"can't form a cluster with node {node_id} at {address}: {explanation}"
                     ) from error
@@ -116,7 +118,7 @@ class ClusterFormation:
                         event="raft_waiting_for_peer",
                         node=node_id,
                         address=address,
-                        error=str(error),
+                        error=explanation or str(error),
                     )
                 await deferLater(self._clock, _RETRY_SECONDS)
                 continue
@@ -129,6 +131,10 @@ class ClusterFormation:
 
 
 _REFUSAL_EXPLANATIONS: Mapping[str, str] = {
+    ADDRESS_REFUSED: (
+        "its internal secret is a published example, which it accepts only from the nodes that it knows; replace "
+        "auth.internal_proxy_secret on all nodes, or list all members in its raft.peers and restart it"
+    ),
     "certificate": (
         "its certificate (raft.tls_cert_file on that node) matches neither its ID nor the host of this address; "
         "the log of the connecting node lists the names in the certificate"

@@ -323,7 +323,7 @@ class IMigration(Interface):
         """Return the error for requests while :meth:`run` is in progress."""
 
     def former_peers(stored: StoredLog) -> Mapping[str, str]:
-        """Return the addresses of the members before the upgrade, for a node that it has left without a log."""
+        """Return the addresses of the members before the upgrade, for a node that has no newer membership."""
 
     def handle_request(peer: PeerIdentity, payload: bytes, stored: StoredLog, has_state: bool) -> Deferred[bytes]:
         """

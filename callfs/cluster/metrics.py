@@ -130,7 +130,7 @@ PROPOSAL_BUCKETS = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 
 
 _REASONS = frozenset(
     {"certificate", "cluster", "crowded", "handshake_timeout", "idle", "malformed", "node", "replaced", "secret"}
-    | {"self", "stopped", "too_long", "twin", "version"}
+    | {"address", "self", "stopped", "too_long", "twin", "version"}
 )
 
 
@@ -181,7 +181,7 @@ class ClusterMetrics:
         self._refused = Counter(
             "callfs_raft_connections_refused_total",
             "Connections between peers that were refused or dropped. Alert if it rises with the reason secret, "
-            "certificate, cluster, node or twin.",
+            "address, certificate, cluster, node or twin.",
             ["reason"],
             registry=registry,
         )

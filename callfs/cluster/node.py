@@ -1,6 +1,6 @@
 """A cluster node: the Raft core combined with a clock, a log on disk, a transport and a state machine."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any, cast
 
@@ -318,6 +318,14 @@ class RaftNode:
             api_endpoint=self._settings.api_endpoint,
         )
 
+    def member_addresses(self) -> Mapping[str, str]:
+        """Return the members' Raft addresses as far as this node knows them, even before it has started."""
+        if self._member is not None and (members := self._member.core.membership.members):
+            return {each.node_id: each.raft_address for each in members}
+        if self._migration is None or self._stored is None:
+            return {}
+        return self._migration.former_peers(self._stored)
+
     # IReplicator, called by the metadata store
 
     def propose(self, command: bytes, needs_space: bool = False) -> Deferred[Applied]:
@@ -403,7 +411,7 @@ class RaftNode:
     # Receiver, called by the transport
 
     def admit(self, peer: PeerIdentity) -> str | None:
-        """Admit any peer that knows the secret. The core uses node and disk IDs to decide whose messages count."""
+        """Admit any authenticated peer. The core uses node and disk IDs to decide whose messages count."""
         if self._formation is not None:
             self._formation.record_peer(peer)
         return "stopped" if self._stopped_because else None

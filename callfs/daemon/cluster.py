@@ -2,7 +2,7 @@
 
 import random
 import secrets
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -17,6 +17,7 @@ from callfs.cluster.transport.link import LinkTiming
 from callfs.cluster.transport.tls import PeerTLS
 from callfs.cluster.transport.transport import PeerTransport
 from callfs.config.schema import Config, RaftConfig
+from callfs.daemon.peer_addresses import build_raft_address_check
 from callfs.daemon.process import dual_stack
 from callfs.daemon.tls.certificate_watch import RAFT, CertificateWatch
 from callfs.encryption.keys import Keyring
@@ -117,6 +118,10 @@ def build_membership(
     )
     settings = _settings(config)
     tls = _tls(raft, settings)
+
+    def member_addresses() -> Mapping[str, str]:
+        return node.member_addresses()
+
     transport = PeerTransport(
         raft.bind_addr,
         reactor=reactor,
@@ -127,6 +132,7 @@ def build_membership(
         timing=LinkTiming(idle_seconds=max(LinkTiming().idle_seconds, 2 * raft.election_timeout)),
         tls=tls,
         dual_stack=dual_stack(),
+        allows_address=build_raft_address_check(config, reactor, member_addresses),
     )
     takeover = Takeover(
         settings,

@@ -4,6 +4,7 @@ import base64
 import hmac
 import json
 import signal
+import socket
 from contextlib import closing, suppress
 from hashlib import sha256
 
@@ -14,14 +15,19 @@ from cryptography.hazmat.primitives.ciphers import Cipher
 from cryptography.hazmat.primitives.ciphers.algorithms import AES
 from cryptography.hazmat.primitives.ciphers.modes import GCM
 
+from callfs.cluster.interfaces import PeerIdentity
+from callfs.cluster.transport.frames import add_length_prefix
+from callfs.cluster.transport.handshake import NONCE_BYTES, Dialer, HandshakeRefused
 from callfs.config.node_token import node_token
 from callfs.config.secret import Secret
+from callfs.formats import FORMAT
 from callfs.fs.links.tokens import LinkTokens
 from tests.support.advice import follows_advice
 from tests.support.daemon import Daemon, callfs, callfs_begun
 from tests.support.http import Client
 from tests.support.minimal import PRINTED_AUTH, PRINTED_INTERNAL, PRINTED_KEY, PRINTED_LINK_SECRET
 from tests.support.namespaces import Network, SpreadRaftCluster
+from tests.support.raftcluster import RaftCluster
 from tests.support.s3_api import RawS3, s3_address, s3_settings
 from tests.support.sftp import Sftp, sftp_address, sftp_settings
 from tests.support.waiting import eventually
@@ -172,6 +178,78 @@ def test_the_nodes_of_a_cluster_keep_working_with_an_alarm(tmp_path):
             node.write_config({"auth": {"internal_proxy_secret": first.link_secret[::-1]}})
             node.signal(signal.SIGHUP)
         eventually(lambda: not alarms(first), within_seconds=60, what="the end of the alarm")
+
+
+def raft_handshake(address, secret):
+    """Return the reason for which a Raft port refuses a node that it has never heard of, or ``None``."""
+    identity = PeerIdentity("other", "", "disk", FORMAT, address, "")
+    dialer = Dialer(identity, "", [secret.encode()], bytes(NONCE_BYTES), lambda _: None)
+    host, port = address.rsplit(":", 1)
+    with socket.create_connection((host, int(port)), 10) as connection, connection.makefile("rb") as replies:
+        message = dialer.hello()
+        try:
+            while message is not None:
+                connection.sendall(add_length_prefix(message))
+                message = dialer.received(replies.read(int.from_bytes(replies.read(4))))
+        except HandshakeRefused as error:
+            return error.reason
+    return None
+
+
+@pytest.mark.root
+def test_the_raft_port(tmp_path):
+    other = "a-secret-that-is-not-printed"
+    settings = {"auth": {"internal_proxy_secret": [PRINTED_INTERNAL, other]}}
+    with closing(SpreadRaftCluster(tmp_path, settings, 2)) as cluster:
+        cluster.start()
+        address = cluster.raft_address(cluster.nodes[0])
+        with cluster.network.router.entered():
+            assert [raft_handshake(address, each) for each in (PRINTED_INTERNAL, other)] == ["address", None]
+        with cluster.network.machines[1].entered():
+            assert raft_handshake(address, PRINTED_INTERNAL) is None
+        events = [each.get("event") for each in cluster.nodes[0].events()]
+        assert "raft_secret_refused" in events
+
+
+def test_the_raft_port_from_a_loopback_address(tmp_path):
+    with closing(RaftCluster(tmp_path, {"auth": {"internal_proxy_secret": PRINTED_INTERNAL}}, 1)) as cluster:
+        cluster.start()
+        assert raft_handshake(cluster.raft_address(cluster.nodes[0]), PRINTED_INTERNAL) is None
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("is_known", [False, True], ids=["on the member", "on a configured peer"])
+def test_a_node_joins_once_it_lists_the_members(tmp_path, is_known):
+    def join():
+        with machines[1].entered():
+            cluster.wait_listening(second)
+        if is_known:
+            arguments = ["--leader", first.origin, "-c", str(second.config_path)]
+        else:
+            arguments = ["--leader", f"http://127.0.0.1:{first.port}", "-c", str(first.config_path)]
+            arguments += ["--node-id", "node-2", "--raft-addr", peers["node-2"], "--api-endpoint", second.origin]
+        with machines[1 if is_known else 0].entered():
+            return callfs("cluster", "join", *arguments, fresh=True)
+
+    with closing(SpreadRaftCluster(tmp_path, {"auth": {"internal_proxy_secret": PRINTED_INTERNAL}}, 2)) as cluster:
+        (first, second), machines = cluster.nodes, cluster.network.machines
+        peers = first.settings["raft"].pop("peers")
+        del second.settings["raft"]["peers"]
+        known = {"peer_endpoints": {"node-2": second.origin} if is_known else {}}
+        first.write_config({"server": {"listen_addr": f":{first.port}"}, "instance_discovery": known})
+        second.write_config()
+        second.launch()
+        first.start()
+        refusal = join()
+        assert (refusal.returncode, "raft.peers" in refusal.stderr) == (1, True), refusal.stderr
+
+        second.kill()
+        second.write_config({"raft": {"peers": peers}})
+        second.launch()
+        done = join()
+        assert done.returncode == 0, done.stderr
+        assert second.wait_ready(), second.tail()
+        assert second.client().content(first.client().stored("/a")) == b"content"
 
 
 def test_a_single_node_gets_a_note(start_daemon):

@@ -34,6 +34,7 @@ from callfs.cluster.transport.frames import (
     encode,
 )
 from callfs.cluster.transport.handshake import (
+    ADDRESS_REFUSED,
     HANDSHAKE_FRAME_BYTES,
     Acceptor,
     Dialer,
@@ -47,6 +48,9 @@ MAX_PENDING_REQUESTS = 4096
 
 OUTCOME_UNKNOWN = "failed"
 """The only decline reason that leaves it unknown whether the request takes effect."""
+
+AllowsAddress = Callable[[bytes, str], Deferred[bool]]
+"""A function that returns whether a secret is accepted from an IP address."""
 
 _CHECKS_PER_IDLE_TIMEOUT = 4
 
@@ -265,6 +269,7 @@ class IncomingConnection(PeerConnection):
     The accepting side of a connection, which receives messages and responds to requests.
 
     :param handshake: creates the handshake for this connection.
+    :param allows_address: decides whether the secret that the peer has proven is accepted from its IP address.
     :param on_opened: called when both sides are authenticated.
     :param on_message: called with each message from the peer.
     :param on_request: handles the peer's requests.
@@ -277,6 +282,7 @@ class IncomingConnection(PeerConnection):
         idle_seconds: float,
         *,
         handshake: Callable[[PeerConnection], Acceptor],
+        allows_address: AllowsAddress,
         on_opened: Callable[[IncomingConnection], None],
         on_message: Callable[[PeerIdentity, bytes], None],
         on_request: RequestHandler,
@@ -285,6 +291,8 @@ class IncomingConnection(PeerConnection):
         super().__init__(clock, idle_seconds)
         self._handshake = handshake(self)
         self._on_opened = on_opened
+        self._allows_address = allows_address
+        self._has_proof = False
         self._on_message = on_message
         self._on_request = on_request
         self._on_lost = on_lost
@@ -324,11 +332,37 @@ class IncomingConnection(PeerConnection):
         """Do nothing: :meth:`connectionLost` follows."""
 
     def _handle_handshake(self, body: bytes) -> None:
+        if self._has_proof:
+            raise MalformedFrame("received a frame before the handshake was answered")
+        try:
+            secret = self._handshake.proven_secret(body)
+        except HandshakeRefused as error:
+            self._refuse(error)
+            return
+        if secret is None:
+            self._answer_handshake(body)
+            return
+        self._has_proof = True
+        # The check may have to resolve names. The handshake's timeout limits the wait.
+        self._allows_address(secret, self.transport.getPeer().host).addCallback(self._address_checked, body)
+
+    def _address_checked(self, is_allowed: bool, proof: bytes) -> None:
+        if self._closed or self.dropped is not None:
+            return
+        if is_allowed:
+            self._answer_handshake(proof)
+        else:
+            self._refuse(HandshakeRefused(ADDRESS_REFUSED))
+
+    def _refuse(self, error: HandshakeRefused) -> None:
+        self.transport.write(add_length_prefix(encode_refusal(error)))
+        self.close(error)
+
+    def _answer_handshake(self, body: bytes) -> None:
         try:
             reply = self._handshake.received(body)
         except HandshakeRefused as error:
-            self.transport.write(add_length_prefix(encode_refusal(error)))
-            self.close(error)
+            self._refuse(error)
             return
         self.transport.write(add_length_prefix(reply))
         if self._handshake.peer is not None:

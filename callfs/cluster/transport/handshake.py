@@ -34,6 +34,9 @@ HANDSHAKE_FRAME_BYTES = 8192
 
 NONCE_BYTES = 32
 
+ADDRESS_REFUSED = "address"
+"""The reason code for a dialer whose secret is not accepted from its IP address."""
+
 Admit = Callable[[PeerIdentity], str | None]
 """A function that returns a reason code to reject an authenticated peer, or ``None`` to admit it."""
 
@@ -91,7 +94,7 @@ class HandshakeRefused(Exception):
 
     :param reason: ``malformed``, ``version``, ``secret``, ``node`` (a different node is at this address), ``self``
         (the peer is this node), ``cluster`` (the peer belongs to another cluster), ``certificate`` (the certificate
-        is for another node), or a code from the acceptor's ``admit`` function.
+        is for another node), :data:`ADDRESS_REFUSED`, or a code from the acceptor's ``admit`` function.
     :param by_peer: whether the other side refused, rather than this one.
     """
 
@@ -245,6 +248,18 @@ class Acceptor:
         if isinstance(message, Proof) and self._hello is not None and self.peer is None:
             return self._finish(self._hello, message)
         raise HandshakeRefused("malformed")
+
+    def proven_secret(self, body: bytes) -> bytes | None:
+        """
+        Return the secret with which the dialer's next message authenticates it, without processing that message.
+
+        :return: ``None`` if the message is not a proof that is due.
+        :raises HandshakeRefused: like :meth:`received`.
+        """
+        message = _decode(body)
+        if not isinstance(message, Proof) or self._hello is None:
+            return None
+        return _verify_proof(self._secrets, _DIALER, *self._transcript, message.mac)
 
     def _challenge(self, hello: Hello, body: bytes) -> bytes:
         if hello.magic != _MAGIC or len(hello.nonce) != NONCE_BYTES or not hello.identity.is_plausible():

@@ -1,9 +1,10 @@
 """The TCP connections between this node and all its peers."""
 
+import math
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from twisted.internet.defer import CancelledError, Deferred, gatherResults, maybeDeferred
+from twisted.internet.defer import CancelledError, Deferred, gatherResults, maybeDeferred, succeed
 from twisted.internet.endpoints import HostnameEndpoint, serverFromString
 from twisted.internet.interfaces import IListeningPort, IStreamClientEndpoint
 from twisted.internet.protocol import Factory
@@ -12,7 +13,7 @@ from zope.interface import implementer
 
 from callfs.cluster.interfaces import ITransport, PeerIdentity, Receiver
 from callfs.cluster.transport.certificates import CERTIFICATE_REFUSED, CertificateVerifier
-from callfs.cluster.transport.connection import ConnectionDropped, IncomingConnection, PeerConnection
+from callfs.cluster.transport.connection import AllowsAddress, ConnectionDropped, IncomingConnection, PeerConnection
 from callfs.cluster.transport.handshake import NONCE_BYTES, Acceptor, Dialer, HandshakeRefused
 from callfs.cluster.transport.link import LinkObserver, LinkTiming, PeerLink, RequestNotSent
 from callfs.cluster.transport.tls import PeerTLS
@@ -22,6 +23,8 @@ from callfs.runtime.deferreds import Signal, returns_deferred, with_timeout
 
 MAX_UNAUTHENTICATED = 64
 """The maximum number of incoming connections with a handshake in progress. Beyond it, the oldest is closed."""
+
+_REFUSAL_LOG_SECONDS = 60.0
 
 
 @implementer(ITransport)
@@ -37,6 +40,7 @@ class PeerTransport:
     :param observer: the receiver of connection and message loss events.
     :param tls: the TLS credentials, or ``None`` for plain TCP.
     :param dual_stack: whether ``:port`` may listen on ``::`` for both IPv6 and IPv4.
+    :param allows_address: confines a published secret to some IP addresses. It applies to incoming connections.
     """
 
     _log = Logger()
@@ -53,6 +57,7 @@ class PeerTransport:
         timing: LinkTiming = LinkTiming(),
         tls: PeerTLS | None = None,
         dual_stack: bool = False,
+        allows_address: AllowsAddress = lambda _secret, _address: succeed(True),
     ) -> None:
         self._bind_address = bind_address
         self._reactor = reactor
@@ -64,6 +69,8 @@ class PeerTransport:
         self._tls = tls
         self._certificates = CertificateVerifier()
         self._dual_stack = dual_stack
+        self._allows_address = allows_address
+        self._next_refusal_log = -math.inf
         self._port: IListeningPort | None = None
         self._links: dict[str, tuple[str, PeerLink]] = {}
         self._closing: set[Deferred[None]] = set()
@@ -243,6 +250,7 @@ class PeerTransport:
                 self._token_bytes(NONCE_BYTES),
                 lambda peer: self._certificate_refusal(connection, peer) or self._admit(peer),
             ),
+            allows_address=self._check_address,
             on_opened=self._peer_connected,
             on_message=self._receiver.handle_message,
             on_request=self._receiver.handle_request,
@@ -250,6 +258,20 @@ class PeerTransport:
         )
         self._accepted[connection] = None
         return connection
+
+    @returns_deferred
+    async def _check_address(self, secret: bytes, address: str) -> bool:
+        if await self._allows_address(secret, address):
+            return True
+        if (now := self._reactor.seconds()) >= self._next_refusal_log:
+            self._next_refusal_log = now + _REFUSAL_LOG_SECONDS
+            self._log.warn(
+                "refused a raft connection from {address}, because the internal secret is a published example: "
+                "replace auth.internal_proxy_secret on all nodes, or list that node in raft.peers and restart",
+                event="raft_secret_refused",
+                address=address,
+            )
+        return False
 
     def _certificate_refusal(self, connection: PeerConnection, peer: PeerIdentity) -> str | None:
         """Return the reason code for rejecting an incoming peer's certificate, or ``None``."""

@@ -16,6 +16,6 @@ def check_printed_secrets(config: Config) -> list[Finding]:
     step = "replace each value with the output of openssl rand -hex 24, the same on all nodes, and reload"
     subject = about(Kind.SECRETS)
     if INTERNAL_SECRET in settings and (has_peers(config) or config.metadata_store.type in SERVER_STORE_TYPES):
-        text += ", so anyone on another node's machine, or at a Raft port without TLS, has full access"
+        text += ", so anyone on another node's machine has full access"
         return [warning(Code.SECRET_PUBLISHED, subject, text, step)]
     return [Finding(Code.SECRET_PUBLISHED, subject, text, step, is_advisory=True)]

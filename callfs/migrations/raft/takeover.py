@@ -115,7 +115,7 @@ class Takeover:
         return MetadataUnavailable(_UPGRADING)
 
     def former_peers(self, stored: StoredLog) -> Mapping[str, str]:
-        status = stored_status(stored)
+        status = self._status or stored_status(stored)
         return {} if status is None else {each.node_id: each.raft_address for each in status.membership.members}
 
     @returns_deferred
