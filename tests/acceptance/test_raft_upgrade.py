@@ -16,6 +16,8 @@ from tests.acceptance.conftest import ROOMY_LIMITS, shown_on_failure
 from tests.acceptance.test_backup import command
 from tests.support.advice import follows_advice
 from tests.support.daemon import callfs
+from tests.support.minimal import PRINTED_INTERNAL
+from tests.support.namespaces import SpreadRaftCluster
 from tests.support.raftcluster import RaftCluster, running_raft_cluster
 from tests.support.waiting import eventually
 
@@ -220,3 +222,21 @@ def test_refused_changes_are_reported_until_acknowledged(start_daemon):
     assert "/refused-in-upgrade-9" in status.stdout
     assert "/d/f" not in command(node, "status", "--acknowledge", "changes_refused").stdout
     assert "/d/f" not in command(node, "status").stdout
+
+
+@pytest.mark.root
+def test_members_with_the_printed_secret_and_no_configured_peers(tmp_path, released_code):
+    with closing(SpreadRaftCluster(tmp_path, {"auth": {"internal_proxy_secret": PRINTED_INTERNAL}}, 2)) as cluster:
+        for node in cluster.nodes:
+            node.environment["PYTHONPATH"] = str(released_code)
+        cluster.start()
+        first, second = cluster.nodes
+        first.client().stored("/a")
+        for node in cluster.nodes:
+            node.kill()
+        for node in cluster.nodes:
+            del node.settings["raft"]["peers"]
+            node.write_config({"raft": {"bootstrap": False}})
+            upgrade(node)
+        assert all(node.wait_ready() for node in cluster.nodes)
+        assert second.client().content("/a") == b"content"
