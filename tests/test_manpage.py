@@ -10,6 +10,9 @@ from callfs.cli import main
 from tests.support.manual import ROOT
 from tests.support.published_names import commands
 
+HIDDEN = {"--sharing"}
+"""The options that only ask for what always holds."""
+
 
 @pytest.mark.tools
 def test_every_command_and_option_is_rendered():
@@ -21,4 +24,4 @@ def test_every_command_and_option_is_rendered():
     assert (done.returncode, done.stderr) == (0, "")
     for name, command in commands(main).items():
         section = done.stdout.split(f"\n   {name}\n")[name != "callfs"].split("\n   callfs ")[0]
-        assert not [option for option in command["options"] if option not in section], name
+        assert not [option for option in command["options"] if option not in section and option not in HIDDEN], name

@@ -246,6 +246,20 @@ def test_rsync_repeats_closed_modes_but_chmod_fails(computers, admin, share):
     assert not any(each.is_private for each in admin.list(share, recursive=True))
 
 
+def test_rsync_passes_over_unchanged_files_that_it_has_not_uploaded(on_sshfs, admin, share):
+    first, second = on_sshfs
+    first.run("sh", "-ec", "umask 077; mkdir src; echo 1 > src/closed; touch -d yesterday src src/closed")
+    with Client(first.node.origin, first.key) as client:
+        client.upload(first.home / "src/closed", f"{share}/d/closed", readers="local")
+        client.write(f"{share}/d/plain", b"")
+    first.run("rsync", "-a", "src/", "mnt/d/")
+    assert first.run("chmod", "600", "mnt/d/plain", check=False).returncode
+    second.run("sh", "-ec", "umask 077; rsync -rt mnt/d/ copy/; touch -d '1 hour ago' copy")
+    for _ in range(2):
+        second.run("rsync", "-a", "copy/", "mnt/d/")
+    assert not any(each.is_private for each in admin.list(share, recursive=True))
+
+
 def test_the_limits_that_the_sharing_guide_states(on_sshfs, admin, share):
     first, second = on_sshfs
     with Client(first.node.origin, first.key) as client:

@@ -13,7 +13,7 @@ from twisted.logger import Logger
 
 from callfs import paths
 from callfs.errors import PermissionDenied
-from callfs.metadata.decisions.namespace.readers import copied_mode
+from callfs.metadata.decisions.namespace.readers import BY_CHMOD, copied_mode
 from callfs.metadata.system_attributes import IGNORED_MODE
 from callfs.metadata.vacancies import SAVE_TIME
 from callfs.model import Inode
@@ -25,10 +25,16 @@ _log = Logger()
 
 
 class _Write(NamedTuple):
-    """:param created_id: the ID of the entry, if the session has created it."""
+    """
+    A session's latest write to an entry or into it.
+
+    :param created_id: the ID of the entry, if the session has created it.
+    :param has_set_time: whether the session has set the entry's time, as a copy tool does.
+    """
 
     at: int
-    created_id: str | None
+    created_id: str | None = None
+    has_set_time: bool = False
 
 
 class RecentWrites:
@@ -43,12 +49,18 @@ class RecentWrites:
         """Record a write to an entry, and thereby into its ancestors."""
         now = self._now()
         for each in (*paths.ancestors(path), path):
-            earlier = self._writes.pop(each, None)
-            self._writes[each] = _Write(now, None if earlier is None else earlier.created_id)
+            earlier = self._recent(each)
+            self._writes.pop(each, None)
+            self._writes[each] = _Write(now) if earlier is None else earlier._replace(at=now)
         if created is not None:
             self._writes[path] = _Write(now, created.id)
         while len(self._writes) > _MAX_PATHS:
             del self._writes[next(iter(self._writes))]
+
+    def note_time(self, path: str) -> None:
+        """Record that an entry gets a time. rsync sets a directory's time and mode before it writes into it."""
+        self.note(path)
+        self._writes[path] = self._writes[path]._replace(has_set_time=True)
 
     def note_move(self, source: str, destination: str, is_replacing: bool) -> None:
         """Record a move, which writes into two directories, but not to the entry itself."""
@@ -64,9 +76,14 @@ class RecentWrites:
         write = self._recent(inode.path)
         return write is not None and write.created_id == inode.id
 
-    def check_chmod(self, inode: Inode, mode: int) -> None:
+    def check_chmod(self, user: str, inode: Inode, mode: int) -> None:
         """Refuse a mode that is meant to hide an entry."""
         if not is_private(mode) or is_private(inode.mode) or self._recent(inode.path) or _is_repeated(inode, mode):
+            return
+        # rsync also visits unchanged files. Another user's, or one from a closed source, is not being hidden.
+        directory = self._recent(paths.parent(inode.path))
+        if directory and directory.has_set_time and (inode.owner != user or IGNORED_MODE in (inode.headers or ())):
+            self.note(paths.parent(inode.path))
             return
         raise PermissionDenied(
             f"chmod over SFTP cannot make {inode.path} private; use 'callfs chmod o-r' or the web UI"
@@ -84,7 +101,7 @@ def needs_mark(mode: int) -> bool:
 
 def _is_repeated(inode: Inode, mode: int) -> bool:
     """Return whether an entry has ignored this very mode before. ``rsync -a`` sets it again in every run."""
-    is_marked = IGNORED_MODE in (inode.headers or ())
+    is_marked = (inode.headers or {}).get(IGNORED_MODE) == BY_CHMOD
     return copied_mode(inode.mode, mode) == inode.mode and (is_marked or not needs_mark(mode))
 
 

@@ -452,8 +452,10 @@ class HandleTable:
         if file is not None and file.error is not None:
             raise file.error
         is_pending = file is not None and (file.is_dirty or file.is_removed)
-        if is_pending or mtime is not None:
-            self._writes.note(path)  # rsync sets the time and the mode of a directory before it writes into it
+        if mtime is not None:
+            self._writes.note_time(path)
+        elif is_pending:
+            self._writes.note(path)
         if file is not None and is_pending and mtime is not None:
             file.set_mtime(mtime)
             mtime = None
@@ -503,7 +505,9 @@ class HandleTable:
             closes = is_private(mode) and not is_private(stored.mode)
             if closes and not (self._writes.has_created(stored) and not ignores_local_modes(chain[:-1])):
                 closes = False
-                self._writes.check_chmod(await self._session.stat_for_removal(path), mode)
+                self._writes.check_chmod(
+                    self.state.principal.user, await self._session.stat_for_removal(path), mode
+                )
             opens = self._reopens(path, stored, mode)
             if (closes or opens) and not stored.is_directory:
                 etags = etags or (stored.etag or "",)

@@ -21,7 +21,7 @@ from callfs.metadata.decisions.history.protection import check_may_regulate
 from callfs.metadata.decisions.history.retention import retain_content
 from callfs.metadata.decisions.history.tracking import track_privacy
 from callfs.metadata.decisions.history.versions import check_has_lock, with_new_version
-from callfs.metadata.decisions.namespace.readers import Predecessor, Readers, Relation, decide_readers
+from callfs.metadata.decisions.namespace.readers import BY_UPLOAD, Predecessor, Readers, Relation, decide_readers
 from callfs.metadata.decisions.namespace.saves import Arrival, fill_vacancy
 from callfs.metadata.decisions.namespace.succession import Succession, succeed
 from callfs.metadata.decisions.placement.goals import with_written_goal
@@ -251,6 +251,8 @@ def _new_file(command: CreateFile | PutFile, lookup: PathLookup, facts: Facts) -
     if command.readers is not None or command.save_began is not None:
         succession = _succession(command, inode, lookup, facts)
         inode, inheriting = succeed(facts, command.at, actor, succession, (*lookup.ancestors, inode))
+    if command.readers is Intent.LOCAL and not is_private(inode.mode):
+        inode = system_attributes.with_attribute(inode, system_attributes.IGNORED_MODE, BY_UPLOAD)
     inode = admit_write(command, inode, None, lookup.ancestors, facts)
     inode = with_written_goal(command, inode, None, lookup.ancestors)
     inode, versioned = _versioned(command, inode, lookup, facts)

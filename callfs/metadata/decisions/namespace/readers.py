@@ -13,6 +13,9 @@ from callfs.model import FILE_MODE, Inode, Principal
 from callfs.permissions import OTHERS_MAY_READ, owns
 from callfs.sharing import Intent, closed, ignores_local_modes, is_private
 
+BY_CHMOD, BY_UPLOAD = "chmod", "upload"
+"""The values of :data:`callfs.metadata.system_attributes.IGNORED_MODE`."""
+
 
 class Relation(enum.Enum):
     """How an entry relates to the one whose name it takes."""
