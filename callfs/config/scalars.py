@@ -172,6 +172,9 @@ class SizeOr(Size):
     def check(self, key: str, value: object, origin: Origin) -> int | str:  # type: ignore[override]
         return self._word if value == self._word else super().check(key, value, origin)
 
+    def doubt(self, text: str, default: object) -> str | None:
+        return super().doubt(text, self._minimum)  # the keyword says nothing about the usual size
+
 
 class Text(ValueType):
     """Text without control characters."""

@@ -173,4 +173,6 @@ def with_attribute(inode: Inode, name: str, text: str | None) -> Inode:
     headers = dict(inode.headers or ())
     if headers.pop(name, None) == text:
         return inode
-    return msgspec.structs.replace(inode, headers=(headers if text is None else headers | {name: text}) or None)
+    if text is not None:
+        headers = dict(sorted((headers | {name: text}).items()))  # as a store returns them, so results are equal
+    return msgspec.structs.replace(inode, headers=headers or None)

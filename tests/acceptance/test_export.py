@@ -199,7 +199,7 @@ def rewrite(backup, change):
     (backup / "metadata.jsonl").write_bytes(writer.begin() + writer.records(records) + writer.end())
 
 
-@pytest.mark.parametrize("problem", ["checksum", "escapes", "one ID"])
+@pytest.mark.parametrize("problem", ["checksum", "'..' segment", "one ID"])
 def test_invalid_metadata_writes_nothing(backup, tmp_path, problem):
     ids = {}
 

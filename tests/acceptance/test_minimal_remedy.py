@@ -60,6 +60,7 @@ def test_every_refusal_has_the_whole_remedy(node):
     assert len(set(map(remedy_in, messages))) == 1
 
 
+@pytest.mark.tools
 def test_following_the_remedy(node):
     with Client(node.origin, KEY) as owner:
         *lines, place, command, top_line = re.findall("`(.*?)`", refusal(lambda: owner.add_user("dora")))

@@ -44,7 +44,7 @@ GROUPS = (
     (MANAGE_DIRECTORY, "directory", MANAGE),
     (ADMINISTER, "directory", NEVER),
 )
-UNDER_A_GRANT = dict.fromkeys(("chmod", "SFTP chmod", "SFTP fchmod"), MANAGE)
+UNDER_A_GRANT = {"chmod": MANAGE}
 """The exceptions for a user who does not own the target."""
 WITH_A_KEY = {
     "SFTP rename in": WRITE,
@@ -336,6 +336,7 @@ def test_private_content_is_not_copied_over_a_colleagues_file(connect, alice, sh
     rita, file = connect("rita"), alice.stored(f"{shared}/plan.txt")
     grant(alice, shared, "user:rita", MANAGE)
     source = rita.stored("/home/rita/draft")
+    rita.patch(source, mode="0600")
     assert rita.request("COPY", f"/dav{source}", None, {"Destination": f"/dav{file}"}).status == 403
     assert rita.head(file)["X-CallFS-Mode"] == "0644"
 

@@ -140,7 +140,9 @@ class FilesystemMachine(RuleBasedStateMachine):
         expected = self.tree.move(user, source, destination, overwrite=overwrite, create_parents=create_parents)
         self.answered(answer, expected)
         if answer.status == 200:
-            assert answer.json() == {"path": destination}
+            assert answer.json()["path"] == destination
+            is_linked = any(at == destination for _, at in self.links)
+            assert answer.json().keys() == {"path", *["gains"] * is_linked}
             self.links = [(token, self.followed(at, source, destination)) for token, at in self.links]
 
     @staticmethod

@@ -42,4 +42,4 @@ def test_requests_of_two_visits(blank, start_daemon):
     with blank.expect_request(re.compile("wait=")):
         blank.reload()
     expect(blank.locator("#entry-0")).to_be_visible()
-    assert 5 < len(asked) <= 10
+    assert 5 < len(asked) <= 11  # one of them looks for the home

@@ -37,7 +37,16 @@ def before(alice, admin, home):
     return contents(admin, home)
 
 
-def test_move_with_conflicts_and_undo(page, admin, home, before):
+def test_move_and_undo(page, admin, home, before):
+    transfer(page, "Move", "b.txt", "box")
+    for name in ("box", "b.txt"):
+        answer(page, name, "Keep both")
+    button(page, "Undo").click()
+    page.wait_for_selector("text=Moved 2 items back.")
+    assert contents(admin, home) == before
+
+
+def test_move_with_conflicts(page, admin, home, before):
     transfer(page, "Move", "a.txt", "b.txt", "box", "d.txt")
     expect(dialog(page)).to_contain_text("box already exists")
     assert button(dialog(page), "Replace").count() == 0
@@ -47,9 +56,8 @@ def test_move_with_conflicts_and_undo(page, admin, home, before):
     page.wait_for_selector("text=Moved 3 items. Skipped 1 item.")
     new = {path for path, content in contents(admin, home).items() if content == b"new"}
     assert new == {"/a.txt", "/b (2).txt", "/box (2)/c", "/from/d.txt"}
-    button(page, "Undo").click()
-    page.wait_for_selector("text=Moved 3 items back.")
-    assert contents(admin, home) == before
+    assert button(page, "Undo").count() == 0, "moving the saved file back would take its versions along"
+    assert [each.size for each in admin.history(f"{home}/a.txt")] == [len(b"old")]
 
 
 def test_a_move_over_a_private_file_stays_private(page, alice, bob, home, before):
@@ -60,9 +68,6 @@ def test_a_move_over_a_private_file_stays_private(page, alice, bob, home, before
     button(dialog(page), "Move").click()
     page.wait_for_selector("text=Moved a.txt.")
     assert (alice.content(f"{home}/a.txt"), bob.get(f"{home}/a.txt").status) == (b"new", 403)
-    button(page, "Undo").click()
-    page.wait_for_selector("text=Moved a.txt back.")
-    assert (bob.content(f"{home}/from/a.txt"), bob.get(f"{home}/a.txt").status) == (b"new", 403)
 
 
 def test_replace_warns_about_a_link_to_the_file(page, admin, home, before):

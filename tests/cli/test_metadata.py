@@ -356,7 +356,9 @@ class TestDaemons:
         """SQLite is exported as of one moment while the daemon runs; nothing is imported into its store."""
         stopped.start()
         assert self.command(stopped, "export", "all.jsonl").returncode == 0
-        assert len(read(stopped.folder / "all.jsonl")[1]) == 4  # the last is the store's position
+        assert len(read(stopped.folder / "all.jsonl")[1]) == 4 + len(
+            stopped.keys
+        )  # with the position and the users
         done = self.command(stopped, "import", "all.jsonl")
         assert done.returncode == 1
         assert "another CallFS daemon is running" in done.stderr
@@ -367,7 +369,8 @@ class TestDaemons:
         assert self.command(stopped, "export", "all.jsonl").returncode == 0
         header, records = read(stopped.folder / "all.jsonl")
         make = Commands()
-        records[-2:-2] = [CondemnedRecord(blob_id=make.blob().id, condemned_at=1) for _ in range(1500)]
+        end = -2 - len(stopped.keys)  # the records of the configured users follow
+        records[end:end] = [CondemnedRecord(blob_id=make.blob().id, condemned_at=1) for _ in range(1500)]
         stopped.database.rename(stopped.folder / "old.sqlite3")
         done = TestPipes.piped(stopped.config_path, lines(records, header)[:-1])
         assert done.returncode == 1

@@ -281,6 +281,11 @@ class TestOvershoot(AllowanceCase):
 
 
 class TestMoves(AllowanceCase):
+    async def move(self, source, destination, principal):
+        """Move as a manager, because nobody else can take another user's entry out of the share."""
+        await self.filesystem.grants.change(ADMIN, "/shared", {"user:bob": Level.MANAGE})
+        return await super().move(source, destination, principal)
+
     async def test_a_file_is_charged_to_the_user_who_takes_it_away(self):
         await self.write("/shared/f", 60, DAVE)
         await self.move("/shared/f", "/shared/g", BOB)

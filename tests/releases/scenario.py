@@ -612,10 +612,10 @@ class Scenario:
         self.admin.set_policy("/tiered", storage={"s3_after": 3650 * 86_400})
 
     def add_supplanted_file(self):
-        """Add the version of a file over which its owner has moved Bob's file, as an editor does when it saves."""
+        """Add the version of a file over which its owner has moved another, as an editor does when it saves."""
         self.alice.create_share("/supplanted", {"user:bob": "write"})
         self.alice.write("/supplanted/report.txt", b"by Alice")
-        ok(self.node.client("bob").put("/supplanted/other.txt", self.content("/supplanted/report.txt")))
+        ok(self.node.client("alice").put("/supplanted/other.txt", self.content("/supplanted/report.txt")))
         key = self.admin.create_key(user="alice", path="/supplanted")
         self.saved["supplanting"] = {"key_id": key.id, "since": datetime.now(UTC).isoformat()}
         with closing(http.Client(self.node.address, key.key)) as dav:

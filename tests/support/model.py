@@ -157,7 +157,9 @@ class Tree:
         )
         if not refusals:
             self._make_parents(user, destination)
-            self.nodes.pop(destination, None)
+            replaced = self.nodes.pop(destination, None)
+            if replaced is not None and not node.is_directory:
+                node = replace(node, owner=replaced.owner)
             for old, moved in {source: node, **self.below(source)}.items():
                 del self.nodes[old]
                 self.nodes[destination + old[len(source) :]] = moved

@@ -12,6 +12,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from callfs.errors import CallFSError, PermissionDenied
+from callfs.metadata.backup_names import is_backup_of
 from callfs.metadata.commands import Command, CreateDirectory, CreateFile, Move, PutFile, SetDirectory
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.namespace.grants import SetAccess
@@ -88,6 +89,8 @@ class SharingPolicies:
             if exists and command.readers is not None and command.save_began is None:
                 command, closes = _without_inheritance(command, source[-1], destination[-1])
                 is_manager_needed |= closes and _is_permitted(command, facts)
+            elif exists and _saves_foreign_file(command, source[-1], destination[-1]):
+                command = replace(command, readers=None, save_began=None, succeeds=destination[-1].id)
         if is_manager_needed and _fits(command, source, ancestors, facts):
             return replace(command, principal=replace(command.principal, is_limited_admin=True))
         return command
@@ -101,6 +104,15 @@ def _without_inheritance(command: Move, source: Inode, replaced: Inode) -> tuple
         mode = closed(mode or source.mode)
     changed = replace(command, readers=None, attributes=replace(command.attributes, mode=mode))
     return changed, mode != command.attributes.mode and command.readers is Intent.KEEP
+
+
+def _saves_foreign_file(command: Move, source: Inode, replaced: Inode) -> bool:
+    """Return whether a drive moves another user's shared file over another, which then became its version."""
+    if command.save_began is None or command.readers is not Intent.KEEP or command.principal.is_admin:
+        return False
+    if is_private(source.mode) or is_private(replaced.mode) or is_backup_of(command.destination, command.source):
+        return False
+    return source.owner not in (command.principal.user, replaced.owner)
 
 
 def _lacks_only_manage(command: Move, facts: Facts) -> bool:

@@ -211,5 +211,6 @@ def test_a_namesake_is_warned(run, home, kind):
         assert share in admin("access", "--user", name).stdout
         assert f"{name} has write: removed" in run("access", share, "--user", name).stdout
         assert "there is no user" in admin("access", "--user", name + "x", status=1).stderr
-    assert share in admin(kind, "add", name).stderr
+    assert share in admin(kind, "add", name, status=5).stderr
+    assert share in admin(kind, "add", name, "--reuse-name").stderr
     admin(kind, "remove", name)

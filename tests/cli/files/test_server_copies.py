@@ -93,8 +93,9 @@ def test_a_signal_cancels_the_copy_which_is_then_no_success(run, files, home, mo
     ],
 )
 def test_after_an_outage_the_client_finishes_the_copy(copy, team, monkeypatch, outcome):
+    team.ann.mkdir(vault := f"{team.home}/vault", private=True)
     for name in ("a", "sub/b"):
-        team.ann.write(f"{team.home}/box/{name}", b"x")
+        team.ann.write(f"{vault}/box/{name}", b"x")
     request = Client._json
 
     def with_outage(client, sent):
@@ -105,15 +106,16 @@ def test_after_an_outage_the_client_finishes_the_copy(copy, team, monkeypatch, o
         return body
 
     monkeypatch.setattr(Client, "_json", with_outage)
-    copy(f"{team.home}/box", f"{team.share}/copy")
+    copy(f"{vault}/box", f"{team.share}/copy")
     assert [each.mode for each in team.ann.list(f"{team.share}/copy", recursive=True)] == [0o644, 0o755, 0o644]
     assert team.ann.stat(f"{team.share}/copy").is_private
 
 
 def test_a_merge_closes_only_the_top_of_a_new_directory(copy, team):
-    team.ann.write(f"{team.home}/docs/new/script", b"x")
-    team.ann.change(f"{team.home}/docs/new/script", mode=0o755)
-    copy(f"{team.home}/docs", team.share)
+    team.ann.mkdir(vault := f"{team.home}/vault", private=True)
+    team.ann.write(f"{vault}/docs/new/script", b"x")
+    team.ann.change(f"{vault}/docs/new/script", mode=0o755)
+    copy(f"{vault}/docs", team.share)
     assert [team.ann.stat(f"{team.share}/docs/{name}").mode for name in ("new", "new/script")] == [0o700, 0o755]
 
 
