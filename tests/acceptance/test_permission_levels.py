@@ -44,7 +44,7 @@ GROUPS = (
     (MANAGE_DIRECTORY, "directory", MANAGE),
     (ADMINISTER, "directory", NEVER),
 )
-UNDER_A_GRANT = {"chmod": MANAGE}
+UNDER_A_GRANT = dict.fromkeys(("chmod", "move out", "WebDAV MOVE out", "SFTP posix-rename out"), MANAGE)
 """The exceptions for a user who does not own the target."""
 WITH_A_KEY = {
     "SFTP rename in": WRITE,

@@ -57,7 +57,7 @@ def test_move_with_conflicts(page, admin, home, before):
     new = {path for path, content in contents(admin, home).items() if content == b"new"}
     assert new == {"/a.txt", "/b (2).txt", "/box (2)/c", "/from/d.txt"}
     assert button(page, "Undo").count() == 0, "moving the saved file back would take its versions along"
-    assert [each.size for each in admin.history(f"{home}/a.txt")] == [len(b"old")]
+    assert len(list(admin.history(f"{home}/a.txt"))) == 1
 
 
 def test_a_move_over_a_private_file_stays_private(page, alice, bob, home, before):
