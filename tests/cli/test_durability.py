@@ -64,12 +64,12 @@ def test_saved_servers(tmp_path):
     assert calls.of("fsync", "rename") == [("fsync", f"servers.{os.getpid()}"), ("rename", "servers.json")]
 
 
-def test_new_user(tmp_path):
+def test_rotated_key(tmp_path):
     """The configuration has the only copy of the new key."""
     option = ["--config", str(tmp_path / "config.yaml")]
     CliRunner().invoke(init, option)
     with DiskCalls(tmp_path) as calls:
-        result = CliRunner().invoke(user, ["add", "alice", *option])
+        result = CliRunner().invoke(user, ["rotate", "admin", *option])
     assert result.exit_code == 0, result.output
     (synced, *rest) = calls.of("fsync", "rename")
     assert (synced.kind, synced.path[:5]) == ("fsync", ".new-")
