@@ -16,6 +16,7 @@ SOURCE = "source"
 DIRECTORY = "directory"
 CLOSED = "closed"
 
+ANYONE = "anyone"
 OTHER_USERS = "other users"
 
 

@@ -102,7 +102,7 @@ WITHDRAWN = _declare(":withdrawn", Scope.INODE)
 READER_PERIODS = _declare(":reader-periods", Scope.INODE)
 """When a directory last admitted each of its readers; see :mod:`callfs.metadata.history.reader_periods`."""
 IGNORED_MODE = _declare(":ignored-mode", Scope.INODE)
-"""Marks a readable entry whose source has a closed mode, and says how the server learned of that."""
+"""Says whether a readable entry's source has a closed mode; see :mod:`callfs.fs.handles.chmod`."""
 CLOSED_AT = _declare(":closed-at", Scope.INODE)
 """When a private directory was made private. The earlier links of other users into it do not work."""
 NONCURRENT_SINCE = _declare(":noncurrent-since", Scope.INODE, Trait.KEPT_IN_TRACE, Trait.REMOVED_BY_RESTORE)

@@ -92,6 +92,14 @@ def test_closing_an_untouched_entry_fails_and_names_the_command(node, admin, sft
     assert admin.stat(moved).mode == before.mode
 
 
+def test_closing_a_file_that_was_shared_by_hand_fails(node, team, sftp):
+    with Client(node.origin, node.keys["alice"]) as alice:
+        alice.write(path := f"{team}/f", b"1", private=True)
+        alice.change(path, mode=0o604)
+    with pytest.raises(PermissionError, match="callfs chmod"):
+        sftp.chmod(path, 0o600)
+
+
 def test_the_refusal_does_not_reveal_a_hidden_entry(admin, team, sftp):
     admin.mkdir(f"{team}/secret", private=True)
     admin.write(f"{team}/secret/f", b"1")

@@ -433,6 +433,13 @@ class TestHandles(HandlesCase):
         await self.advance(600)
         await self.refused(PermissionDenied, self.table.set_attributes("/file", 0o400, None))
 
+    async def test_a_new_directory_can_be_closed_after_a_slow_upload(self):
+        await self.table.create_directory("/tax")
+        await self.advance(600)
+        await self.table.close(await self.table.open("/tax/file", NEW))
+        await self.table.set_attributes("/tax", 0o700, None)
+        assert (await self.session.stat("/tax")).mode == 0o700
+
     async def test_attributes_are_published_with_the_content(self):
         handle = await self.streaming("/file")
         await self.table.set_attributes(handle, 0o600, None)

@@ -32,7 +32,7 @@ from callfs.client.bodies import Progress
 from callfs.client.errors import is_local_error
 from callfs.client.local_files import PARTIAL_NAME
 from callfs.client.parallel import ReadAhead, run_all
-from callfs.client.readers import CLOSED, DIRECTORY, KEEP, LOCAL, PRIVATE
+from callfs.client.readers import ANYONE, CLOSED, DIRECTORY, KEEP, LOCAL, PRIVATE
 
 Report = Callable[[str, Item], object]
 """A callback for each change: ``copy``, ``delete``, ``rename``, ``update`` or ``chmod``, and the item."""
@@ -412,6 +412,12 @@ class Synchronizer:
         elif is_merged and (is_wanted or parent(pair.destination) in self._merged):
             self._merged.add(pair.destination)
             if readable := next((child for child in new if not child.source.private), None):
+                if isinstance(self._source, LocalTree) and ANYONE in self._target.other_readers(
+                    readable.destination
+                ):
+                    return [
+                        replace(child, inherited=LOCAL) if child.target is None else child for child in children
+                    ]
                 self._in_turn(partial(self._note_merge, readable, PUBLISHED_NOTE))
         return children
 

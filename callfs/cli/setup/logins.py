@@ -35,6 +35,8 @@ class LoginStore:
         """Return the name of the administrator's login to this node. No other login is ever replaced."""
         saved, keys = self._load(), [key.reveal() for key in config.auth.possible_keys(administrator)]
         own = sorted((name for name in saved if saved[name].key in keys), key=servers.DEFAULT_NAME.__ne__)
+        if is_numbered(administrator) and len(keys) > 1:  # the other keys belong to other users
+            own = [name for name in own if not _problem_with(saved[name], administrator)]
         if own or not saved:
             return own[0] if own else servers.DEFAULT_NAME
         # Even a new login named "default" would redirect the commands that use the only existing one.

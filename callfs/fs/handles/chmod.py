@@ -5,7 +5,6 @@ It never changes the readers of an existing entry. Copy tools set the mode of wh
 expect that to succeed. A closed mode for any other entry is somebody's attempt to hide it, so it fails.
 """
 
-import stat
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -13,7 +12,7 @@ from twisted.logger import Logger
 
 from callfs import paths
 from callfs.errors import PermissionDenied
-from callfs.metadata.decisions.namespace.readers import BY_CHMOD, copied_mode
+from callfs.metadata.decisions.namespace.readers import BY_CHMOD, BY_UPLOAD, CHOSEN, copied_mode, needs_mark
 from callfs.metadata.system_attributes import IGNORED_MODE
 from callfs.metadata.vacancies import SAVE_TIME
 from callfs.model import Inode
@@ -49,9 +48,11 @@ class RecentWrites:
         """Record a write to an entry, and thereby into its ancestors."""
         now = self._now()
         for each in (*paths.ancestors(path), path):
-            earlier = self._recent(each)
-            self._writes.pop(each, None)
-            self._writes[each] = _Write(now) if earlier is None else earlier._replace(at=now)
+            earlier = self._writes.pop(each, _Write(now))
+            # One upload can outlast the limit, and its directory is then still a new one.
+            self._writes[each] = _Write(
+                now, earlier.created_id, earlier.has_set_time and now < earlier.at + SAVE_TIME
+            )
         if created is not None:
             self._writes[path] = _Write(now, created.id)
         while len(self._writes) > _MAX_PATHS:
@@ -82,7 +83,7 @@ class RecentWrites:
             return
         # rsync also visits unchanged files. Another user's, or one from a closed source, is not being hidden.
         directory = self._recent(paths.parent(inode.path))
-        if directory and directory.has_set_time and (inode.owner != user or IGNORED_MODE in (inode.headers or ())):
+        if directory and directory.has_set_time and (inode.owner != user or _mark(inode) in (BY_CHMOD, BY_UPLOAD)):
             self.note(paths.parent(inode.path))
             return
         raise PermissionDenied(
@@ -94,15 +95,14 @@ class RecentWrites:
         return write if write is not None and self._now() < write.at + SAVE_TIME else None
 
 
-def needs_mark(mode: int) -> bool:
-    """Return whether an ignored mode could pass for an ordinary one. 0640 becomes 0644, but 0604 stands out."""
-    return bool(mode & stat.S_IRGRP)
-
-
 def _is_repeated(inode: Inode, mode: int) -> bool:
     """Return whether an entry has ignored this very mode before. ``rsync -a`` sets it again in every run."""
-    is_marked = (inode.headers or {}).get(IGNORED_MODE) == BY_CHMOD
-    return copied_mode(inode.mode, mode) == inode.mode and (is_marked or not needs_mark(mode))
+    was_ignored = _mark(inode) == BY_CHMOD or (_mark(inode) != CHOSEN and not needs_mark(mode))
+    return was_ignored and copied_mode(inode.mode, mode) == inode.mode
+
+
+def _mark(inode: Inode) -> str | None:
+    return (inode.headers or {}).get(IGNORED_MODE)
 
 
 def log_if_ignored(user: str, path: str, requested: int, result: int) -> None:

@@ -22,7 +22,7 @@ from callfs.errors import (
 from callfs.fs.accounts.homes import HOMES
 from callfs.fs.context import FileContext
 from callfs.fs.deliveries import Deliveries, Step
-from callfs.fs.handles.chmod import RecentWrites, log_if_ignored, needs_mark
+from callfs.fs.handles.chmod import RecentWrites, log_if_ignored
 from callfs.fs.handles.context import Entry, OnResult
 from callfs.fs.handles.file import File, SessionState
 from callfs.fs.handles.modes import CreationModes
@@ -35,7 +35,7 @@ from callfs.fs.session import Session
 from callfs.fs.types import MoveRequest
 from callfs.fs.write.vacated import inherited_mode
 from callfs.metadata.commands import AttributeChanges
-from callfs.metadata.decisions.namespace.readers import copied_mode
+from callfs.metadata.decisions.namespace.readers import copied_mode, needs_mark
 from callfs.metadata.upload_marks import mark_name
 from callfs.model import Inode, Preconditions, Principal
 from callfs.runtime.deferreds import Signal

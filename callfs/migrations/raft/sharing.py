@@ -18,10 +18,12 @@ from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.metadata.decisions.namespace.members import shares_as_owner
 from callfs.metadata.decisions.namespace.rename import move
+from callfs.metadata.decisions.namespace.replacing import succession_of_move
 from callfs.metadata.decisions.tree.charges import charge_mover
+from callfs.metadata.decisions.tree.lookup import resolve_path
 from callfs.metadata.system_attributes import SHARING
 from callfs.model import Inode, Level
-from callfs.permissions import Access
+from callfs.permissions import Access, owns
 from callfs.sharing import Intent, closed, is_private
 
 _CLOSED_SOURCES = (Intent.LOCAL, Intent.SOURCE)
@@ -82,17 +84,17 @@ class SharingPolicies:
             return replace(command, readers=Intent.KEEP) if is_chmod else command
         exists = destination[-1].path == command.destination
         ancestors = destination[:-1] if exists else destination
+        if command.readers in _CLOSED_SOURCES and not self._is_explicit(ancestors):
+            command = replace(command, readers=Intent.PRIVATE)
         is_manager_needed = not self._is_explicit(source) and _lacks_only_manage(command, facts)
         if not self._is_explicit(ancestors):
-            if command.readers in _CLOSED_SOURCES:
-                command = replace(command, readers=Intent.PRIVATE)
             if exists and command.readers is not None and command.save_began is None:
                 command, closes = _without_inheritance(command, source[-1], destination[-1])
                 is_manager_needed |= closes and _is_permitted(command, facts)
             elif exists and _saves_foreign_file(command, source[-1], destination[-1]):
                 command = replace(command, readers=None, save_began=None, succeeds=destination[-1].id)
         if is_manager_needed and _fits(command, source, ancestors, facts):
-            return replace(command, principal=replace(command.principal, is_limited_admin=True))
+            return replace(command, principal=replace(command.principal, is_admin=True))
         return command
 
 
@@ -102,7 +104,11 @@ def _without_inheritance(command: Move, source: Inode, replaced: Inode) -> tuple
     inherits_privacy = mode is None and is_private(replaced.mode) and not replaced.is_directory
     if (inherits_privacy or command.readers is Intent.PRIVATE) and not is_private(mode or source.mode):
         mode = closed(mode or source.mode)
-    changed = replace(command, readers=None, attributes=replace(command.attributes, mode=mode))
+    owner = command.attributes.owner
+    passes_owner = inherits_privacy and command.readers is Intent.KEEP and not is_private(source.mode)
+    if passes_owner and owner is None and owns(command.principal, replaced.owner):
+        owner = replaced.owner
+    changed = replace(command, readers=None, attributes=replace(command.attributes, mode=mode, owner=owner))
     return changed, mode != command.attributes.mode and command.readers is Intent.KEEP
 
 
@@ -120,8 +126,18 @@ def _lacks_only_manage(command: Move, facts: Facts) -> bool:
     try:
         move(command, facts)
     except CallFSError as error:
-        return isinstance(error, PermissionDenied) and "needs" in error.details
+        return isinstance(error, PermissionDenied) and "needs" in error.details and _may_set_mode(command, facts)
     return False
+
+
+def _may_set_mode(command: Move, facts: Facts) -> bool:
+    """Return whether a move's user may give its source the resulting mode. A plain move needed no permission."""
+    if command.readers is None or (command.readers is Intent.KEEP and command.save_began is None):
+        return True
+    source = Access.along(command.principal, facts.chain(command.source))
+    lookup = resolve_path(facts, command.destination, command.principal)
+    mode = succession_of_move(command, source.inode, lookup, facts).readers.mode
+    return mode == source.inode.mode or source.may_change_mode()
 
 
 def _fits(command: Move, source: Sequence[Inode], destination: Sequence[Inode], facts: Facts) -> bool:
@@ -134,9 +150,9 @@ def _fits(command: Move, source: Sequence[Inode], destination: Sequence[Inode], 
 
 
 def _is_permitted(command: Move, facts: Facts) -> bool:
-    """Return whether a move succeeds without its change of mode."""
+    """Return whether a move succeeds without its change of mode and owner."""
     try:
-        move(replace(command, attributes=replace(command.attributes, mode=None)), facts)
+        move(replace(command, attributes=replace(command.attributes, mode=None, owner=None)), facts)
     except CallFSError:
         return False
     return True

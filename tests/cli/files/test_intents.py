@@ -83,7 +83,7 @@ def test_closed_modes_hide_nothing_in_a_share_unless_anyone_can_read(run, team, 
     team.admin.set_grants(f"{top}/site", {"anyone": "read"})
     team.ann.write(f"{top}/same", b"same")
     create(folder / "t", "same", "key", "diary/page", "site/f")
-    for name in ("", "same", "key", "diary", "site/f"):
+    for name in ("", "same", "key", "diary"):
         (folder / "t" / name).chmod(0o700)
     assert "chmod" not in run("sync", "-n", "t", f":{top}", user="ann").stdout
     notes = run("sync", "t", f":{top}", user="ann").stderr.splitlines()

@@ -138,6 +138,7 @@ def test_moves_and_grants_follow_their_sharing_policy(applied, make, policy):
         *(make.put(f"/team/{name}", "alice") for name in ("hers", "document", "closed")),
         make.put("/team/new", "bob"),
         make.put("/team/secret", "bob", mode=0o600),
+        replace(move("/team/hers", "/own/taken"), readers=Intent.PRIVATE),
         move("/team/hers", "/own/hers"),
         move("/team/new", "/team/document", overwrite=True),
         move("/team/closed", "/team/secret", overwrite=True),
@@ -147,7 +148,9 @@ def test_moves_and_grants_follow_their_sharing_policy(applied, make, policy):
     assert (queries.get(connection, "/own/hers") is not None) == is_modes
     assert queries.get(connection, "/team/document").owner == ("bob" if is_modes else "alice")
     assert (queries.get(connection, "/team/closed") is None) == is_modes
-    assert is_private(queries.get(connection, "/team/secret").mode)
+    secret = queries.get(connection, "/team/secret")
+    assert (is_private(secret.mode), secret.owner) == (True, "bob")
+    assert queries.get(connection, "/own/taken") is None
     assert (not settings_of(queries.get(connection, "/team/bobs")).grants) == is_modes
     assert not any(settings_of(queries.get(connection, path)).granted_at for path in ("/team", "/team/bobs"))
     assert refused(connection) == []

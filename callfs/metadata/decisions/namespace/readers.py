@@ -5,6 +5,7 @@ Commands commit its result together with the content, so a refused request chang
 """
 
 import enum
+import stat
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -13,8 +14,11 @@ from callfs.model import FILE_MODE, Inode, Principal
 from callfs.permissions import OTHERS_MAY_READ, owns
 from callfs.sharing import Intent, closed, ignores_local_modes, is_private
 
-BY_CHMOD, BY_UPLOAD = "chmod", "upload"
-"""The values of :data:`callfs.metadata.system_attributes.IGNORED_MODE`."""
+BY_CHMOD, BY_UPLOAD, CHOSEN = "chmod", "upload", "chosen"
+"""
+The values of :data:`callfs.metadata.system_attributes.IGNORED_MODE`. The last is for a mode that only looks like an
+ignored one, as 0604 does after ``callfs chmod o+r``.
+"""
 
 
 class Relation(enum.Enum):
@@ -112,3 +116,17 @@ def _inherited(principal: Principal, source: Readers, predecessor: Predecessor) 
 def copied_mode(current: int, requested: int) -> int:
     """Return the mode that results from a client's ``chmod``, which may only be copying a local mode."""
     return requested & ~OTHERS_MAY_READ | current & OTHERS_MAY_READ
+
+
+def needs_mark(mode: int) -> bool:
+    """Return whether an ignored mode could pass for an ordinary one. 0640 becomes 0644, but 0604 stands out."""
+    return bool(mode & stat.S_IRGRP)
+
+
+def mark_after_chmod(mode: int, is_ignored: bool) -> str | None:
+    """Return the mark of an entry with a new mode, given whether a closed one was asked for instead."""
+    if is_private(mode):
+        return None
+    if is_ignored:
+        return BY_CHMOD
+    return None if needs_mark(mode) else CHOSEN

@@ -46,7 +46,7 @@ from callfs.metadata.decisions.history.tracking import (
     track_save,
 )
 from callfs.metadata.decisions.namespace.moving_out import check_may_move_out
-from callfs.metadata.decisions.namespace.readers import BY_CHMOD, copied_mode
+from callfs.metadata.decisions.namespace.readers import copied_mode, mark_after_chmod
 from callfs.metadata.decisions.namespace.replacing import leave_name, succession_of_move
 from callfs.metadata.decisions.namespace.saves import open_for_save
 from callfs.metadata.decisions.namespace.succession import Succession, moved_links, succeed, succeed_renamed
@@ -146,7 +146,7 @@ def _set_attributes(
     _check_locks(command, (*ancestors, inode), facts, command.source, renames=False)
     changed = _updated_inode(command, inode, inode.parent_id)
     if command.attributes.mode is not None:
-        mark = BY_CHMOD if ignores_mode and not is_private(changed.mode) else None
+        mark = mark_after_chmod(changed.mode, ignores_mode)
         changed = system_attributes.with_attribute(changed, system_attributes.IGNORED_MODE, mark)
     changed = with_reader_periods(inode, changed, ancestors, command.at)
     saving: Sequence[Effect] = ()
