@@ -225,7 +225,7 @@ def test_removing_a_configured_user_deletes_their_keys(start_daemon, using, is_r
     remove = f"user remove bob -c {node.config_path}"
     if not is_running:
         node.terminate()
-        assert "Run 'callfs user remove bob' again" in run(remove).stderr
+        assert "nothing was changed" in run(remove, status=1).stderr
         node.start()
     assert "not deleted" not in run(remove).stderr
     run(f"user add bob -c {node.config_path}", status=5)

@@ -10,7 +10,7 @@ import click
 
 from callfs.account_rules import MAX_PASSWORD_LENGTH, MIN_PASSWORD_LENGTH, check_name_form, is_name, is_numbered
 from callfs.cli.accounts.sign_in import display_name_option, invite, second_factor, sessions
-from callfs.cli.accounts.target import Target, connected
+from callfs.cli.accounts.target import Target, UserChangeError, connected
 from callfs.cli.administrator import server_options
 from callfs.cli.files.common import json_option, local_time, print_json, print_warning, printable, utc_time
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure, format_error, hint, report_failures
@@ -282,6 +282,10 @@ def remove(name: str, server: str) -> None:
     with report_failures("user remove"):
         target = Target(server)
         if (file := _file_of(target, name)) is not None:
+            if not target.is_running():  # the store would take the next user of that name for the same person
+                raise UserChangeError(
+                    f"nothing was changed: only a running daemon can delete the keys and links of {name}; start it"
+                )
             file.remove(name)
             _remove_from_store(target, name)
             return
@@ -308,7 +312,7 @@ def _remove_from_store(target: Target, name: str) -> None:
                     time.sleep(0.1)
     except CallFSError as error:
         reason = format_error(error)
-    print_warning(
+    raise UserChangeError(
         f"the stored keys and links of {name} are not deleted ({reason}). Run 'callfs user remove {name}' again "
         "when the daemon uses the new file. Until then, a user of that name would count as the same person"
     )

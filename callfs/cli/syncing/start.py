@@ -62,17 +62,17 @@ def with_saved_excludes(task: Task, patterns: ExcludeOptions, failures: Failures
     """
     Return a task that also has the patterns with which its target follows its source, if it does.
 
-    :raises UsageFailure: those patterns are another user's, and this run has none of its own.
+    :raises UsageFailure: those patterns are another user's.
     """
     saved = None
     with suppress(PermissionError):  # the run itself reports a refused key, and one that only appends has no state
         saved = store_of(task).load()
     kept: list[str] = []
     if saved is not None and (saved.excludes or saved.has_hidden_excludes) and _may_be_source(task, saved):
-        if saved.has_hidden_excludes and not patterns.added:
+        if saved.has_hidden_excludes:
             raise UsageFailure(
                 "another user's --watch into this target excludes entries, and only that user can see the "
-                "patterns; repeat them all with --exclude, or end them by running this command once with --forget"
+                "patterns; end them by running this command once with --forget, then repeat them with --exclude"
             )
         kept = saved.excludes
     applied = patterns.applied_to(kept, failures.note)

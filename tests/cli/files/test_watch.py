@@ -349,16 +349,21 @@ def test_the_patterns_follow_the_store_to_another_url(run, files, site, is_same_
     assert ("secret" in remote_snapshot(files, site.copy)) != is_same_store
 
 
-def test_another_user_must_repeat_or_end_the_patterns(run, files, home, site):
+def test_another_user_must_end_the_patterns(run, files, home, site):
     site.write("gifts/bike")
     files.write(f"{site.copy}/gifts/own", b"")
     site.follow(excludes=["/gifts/"]).close()
     files.set_grants(home, {"user:bob": "write"})
     before, pair = remote_snapshot(files, site.copy), (site.pair[0], f"bob:{site.copy}")
-    for options in ([], ["--delete"], ["--drop-exclude", "/gifts/"], ["--watch", "--delete"]):
+    for options in (
+        [],
+        ["--delete"],
+        ["--drop-exclude", "/gifts/"],
+        ["--exclude", "*.tmp"],
+        ["--watch", "--delete"],
+    ):
         refusal = run("sync", *options, *pair, status=2).stderr
         assert ("--exclude" in refusal, "--forget" in refusal, "gifts" in refusal) == (True, True, False)
-    run("sync", "--delete", "--exclude", "/gifts/", *pair)
     assert remote_snapshot(files, site.copy) == before
     assert files.sync_state(site.copy).excludes == ["/gifts/"]
 
