@@ -14,6 +14,7 @@ from callfs import paths
 from callfs.errors import FileNotFound, PreconditionFailed
 from callfs.fs.context import FileContext
 from callfs.fs.entry_points import Candidates, candidates_of
+from callfs.metadata.decisions.tree.lookup import check_may_create
 from callfs.metadata.decisions.tree.preconditions import check_inside
 from callfs.metadata.interfaces import IMetadataStore, StoredFile
 from callfs.model import Inode, Level, Preconditions, Principal
@@ -191,6 +192,8 @@ async def confine(
     """
     access = await access_for_write(metadata, principal, path, preconditions)
     found = next((inode for inode in access.chain if inode.path == directory), None)
+    if found is None:
+        check_may_create(access, path)  # a user who cannot see the directory learns nothing about it
     if found is None or not found.is_directory or found.mode & OTHERS_MAY_READ:
         raise PreconditionFailed(
             f"the private directory {directory} was moved, removed or made public; nothing was stored. "

@@ -60,3 +60,7 @@ def test_invalid_values(alice, private):
     for value in ("true", "/elsewhere", "/%ff", quote(f"{private}/file")):
         assert alice.put(f"{private}/file", headers={"X-CallFS-If-Private": value}).status == 400
     assert alice.names(private) == []
+
+
+def test_a_user_who_may_not_write_there_is_told_that(bob, private):
+    assert bob.put(f"{private}/file", headers=condition(private)).refused(403, "PERMISSION_DENIED")

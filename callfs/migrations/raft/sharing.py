@@ -7,13 +7,22 @@ command is applied.
 """
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
 from callfs.errors import CallFSError, PermissionDenied
 from callfs.metadata.backup_names import is_backup_of
-from callfs.metadata.commands import Command, CreateDirectory, CreateFile, Move, PutFile, SetDirectory
+from callfs.metadata.commands import (
+    Command,
+    CreateDirectory,
+    CreateFile,
+    Move,
+    PutFile,
+    Remove,
+    Restore,
+    SetDirectory,
+)
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.metadata.decisions.namespace.members import shares_as_owner
@@ -22,6 +31,7 @@ from callfs.metadata.decisions.namespace.replacing import succession_of_move
 from callfs.metadata.decisions.tree.charges import charge_mover
 from callfs.metadata.decisions.tree.lookup import resolve_path
 from callfs.metadata.system_attributes import SHARING
+from callfs.migrations.raft.owners import Owner, owners_after_save, owners_around_restore
 from callfs.model import Inode, Level
 from callfs.permissions import Access, owns
 from callfs.sharing import Intent, closed, is_private
@@ -31,9 +41,24 @@ _CLOSED_SOURCES = (Intent.LOCAL, Intent.SOURCE)
 
 def depends_on_policy(command: Command[Any]) -> bool:
     """Return whether :meth:`SharingPolicies.convert` must see a command."""
-    if isinstance(command, CreateFile | PutFile | CreateDirectory):
-        return command.readers in _CLOSED_SOURCES
-    return isinstance(command, Move | SetAccess | SetDirectory)
+    if isinstance(command, CreateFile | PutFile | CreateDirectory) and command.readers in _CLOSED_SOURCES:
+        return True
+    return _saved_path(command) is not None or isinstance(command, Move | Restore | SetAccess | SetDirectory)
+
+
+def _saved_path(command: Command[Any]) -> str | None:
+    """Return the path at which a command may be a step of an editor's save."""
+    if isinstance(command, CreateFile | PutFile | Move) and command.save_began is not None:
+        return command.destination if isinstance(command, Move) else command.path
+    return command.path if isinstance(command, Remove) and command.is_save is True else None
+
+
+class Equivalent(NamedTuple):
+    """A command under today's rules, and the owners to set before and after it."""
+
+    command: Command[Any]
+    before: Sequence[Owner] = ()
+    after: Sequence[Owner] = ()
 
 
 class SharingPolicies:
@@ -43,14 +68,25 @@ class SharingPolicies:
         self._changed: dict[str, str] = {}
         """The policies that the log has set, by inode ID. An empty one is inherited."""
 
-    def convert(self, command: Command[Any], new_policy: str | None, facts: Facts) -> Command[Any]:
+    def convert(self, command: Command[Any], new_policy: str | None, facts: Facts) -> Equivalent:
         """
         Return the equivalent of the next command.
 
         :param new_policy: the policy that the command sets, if any.
         """
+        if isinstance(command, Restore):
+            is_explicit = self._is_explicit(facts.chain(command.destination or command.path))
+            return (
+                Equivalent(command) if is_explicit else Equivalent(command, *owners_around_restore(command, facts))
+            )
+        command = self._rewrite(command, new_policy, facts)
+        if (path := _saved_path(command)) is None or self._is_explicit(facts.chain(path)):
+            return Equivalent(command)
+        return Equivalent(command, after=owners_after_save(command, facts))
+
+    def _rewrite(self, command: Command[Any], new_policy: str | None, facts: Facts) -> Command[Any]:
         match command:
-            case CreateFile() | PutFile() | CreateDirectory():
+            case CreateFile() | PutFile() | CreateDirectory() if command.readers in _CLOSED_SOURCES:
                 return replace(command, readers=self._intent(command, facts.chain(command.path)))
             case Move():
                 return self._move(command, facts)

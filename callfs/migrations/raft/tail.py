@@ -22,6 +22,7 @@ from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.metadata.sqlite.queries import named_blobs
 from callfs.metadata.sqlite.transaction import Transaction
 from callfs.migrations.raft.commands import Converted, convert, may_have_been_accepted
+from callfs.migrations.raft.owners import Owner, set_owner
 from callfs.migrations.raft.sharing import SharingPolicies, depends_on_policy
 from callfs.migrations.stores.replication_queue import commands_for
 from callfs.migrations.stores.superseded_keys import key_changes
@@ -99,12 +100,26 @@ def _apply(
     for each, step in zip(converted, steps, strict=True):
         if step.request is not None and (command := _command_of(step)) is not None and depends_on_policy(command):
             yield from zip(batch, writer.apply(batch) if batch else (), strict=True)
-            command = policies.convert(command, each.sharing, Transaction(connection).facts)
-            data = METADATA + encode_command(command)
+            equivalent = policies.convert(command, each.sharing, Transaction(connection).facts)
+            data = METADATA + encode_command(equivalent.command)
             batch = [replace(step, request=replace(step.request, command=data))]
+            if equivalent.after:
+                _set_owners(connection, equivalent.before)
+                yield from zip(batch, writer.apply(batch), strict=True)
+                _set_owners(connection, equivalent.after)
+                batch = []
         else:
             batch.append(step)
     yield from zip(batch, writer.apply(batch) if batch else (), strict=True)
+
+
+def _set_owners(connection: sqlite3.Connection, owners: Sequence[Owner]) -> None:
+    connection.execute("BEGIN IMMEDIATE")
+    transaction = Transaction(connection)
+    for owner in owners:
+        transaction.write(set_owner(owner, transaction.facts))
+    transaction.flush()
+    connection.execute("COMMIT")
 
 
 def _command_of(step: Step) -> Command[Any] | None:

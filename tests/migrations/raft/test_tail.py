@@ -12,11 +12,14 @@ from callfs.cluster.interfaces import StateUnusable
 from callfs.cluster.log.file import LogFile
 from callfs.encryption.keys import Keyring
 from callfs.grants import settings_of
+from callfs.ids import new_inode_id
 from callfs.locks.raft.service import LOCKS
 from callfs.locks.raft.table import LockTable
 from callfs.metadata.accounts import KEYS, Key
-from callfs.metadata.commands import RevokeLink, SetDirectory, WriteRecords
+from callfs.metadata.commands import Restore, RevokeLink, SetDirectory, WriteRecords
 from callfs.metadata.decisions.namespace.grants import SetAccess
+from callfs.metadata.history.items import HISTORY_PATH, version_of
+from callfs.metadata.history.policy import HistoryPolicy
 from callfs.metadata.raft.codec import encode_command
 from callfs.metadata.raft.execute import METADATA
 from callfs.metadata.raft.state_files import StateDirectory, current_state
@@ -35,6 +38,7 @@ from tests.support.commands import Commands
 from tests.support.disk_calls import DiskCalls
 
 ADMIN = Principal("carol", is_admin=True)
+BOB = Principal("bob", is_restricted=True)
 FORMAT_1, FORMAT_2, FORMAT_3, FORMAT_7 = 1, 5, 6, 10
 """The command versions in their logs."""
 
@@ -125,8 +129,6 @@ def test_each_command_gives_the_readers_of_its_sharing_policy(applied, make, pol
 
 @pytest.mark.parametrize("policy", ["modes", "explicit"])
 def test_moves_and_grants_follow_their_sharing_policy(applied, make, policy):
-    bob = Principal("bob", is_restricted=True)
-
     def move(source, destination, **options):
         return replace(make.move(source, destination, "bob", **options), readers=Intent.KEEP)
 
@@ -142,7 +144,7 @@ def test_moves_and_grants_follow_their_sharing_policy(applied, make, policy):
         move("/team/hers", "/own/hers"),
         move("/team/new", "/team/document", overwrite=True),
         move("/team/closed", "/team/secret", overwrite=True),
-        SetAccess(at=make.tick(), principal=bob, path="/team/bobs", grants={"user:alice": Level.READ}),
+        SetAccess(at=make.tick(), principal=BOB, path="/team/bobs", grants={"user:alice": Level.READ}),
     )
     is_modes = policy == "modes"
     assert (queries.get(connection, "/own/hers") is not None) == is_modes
@@ -153,6 +155,60 @@ def test_moves_and_grants_follow_their_sharing_policy(applied, make, policy):
     assert queries.get(connection, "/own/taken") is None
     assert (not settings_of(queries.get(connection, "/team/bobs")).grants) == is_modes
     assert not any(settings_of(queries.get(connection, path)).granted_at for path in ("/team", "/team/bobs"))
+    assert refused(connection) == []
+
+
+def save_by_rename(make, user):
+    yield make.put("/team/.tmp", user.user, principal=user)
+    move = make.move("/team/.tmp", "/team/doc", principal=user, overwrite=True, readers=Intent.KEEP)
+    yield replace(move, save_began=move.at)
+
+
+def save_by_upload(make, user):
+    yield make.remove("/team/doc", principal=user, is_save=True)
+    yield make.put("/team/doc", principal=user, save_began=make.tick())
+
+
+def save_with_backup(make, user):
+    aside = make.move("/team/doc", "/team/aside", principal=user, readers=Intent.KEEP)
+    yield replace(aside, save_began=aside.at)
+    yield make.put("/team/doc", principal=user, save_began=make.tick())
+    yield make.remove("/team/aside", principal=user, is_save=True)
+
+
+@pytest.mark.parametrize("policy", ["modes", "explicit"])
+@pytest.mark.parametrize(
+    ("save", "user"),
+    [(save_by_rename, BOB), (save_by_upload, BOB), (save_with_backup, BOB), (save_by_upload, ADMIN)],
+)
+def test_a_user_can_close_what_a_save_made_theirs(applied, make, policy, save, user):
+    before = *share(make, policy), make.put("/team/doc", "alice"), *save(make, user)
+    closing_upload = [make.put("/team/doc", principal=user, readers=Intent.PRIVATE)] if policy == "modes" else []
+    connection = applied(FORMAT_7, *before, *closing_upload)
+    file = queries.get(connection, "/team/doc")
+    assert (file.owner, is_private(file.mode)) == ((user.user, True) if policy == "modes" else ("alice", False))
+    assert refused(connection) == []
+
+
+@pytest.mark.parametrize("user", [ADMIN, Principal("alice")])
+def test_a_restored_private_version_closes_the_file_of_another_user(applied, make, user):
+    keeping = SetDirectory(at=make.tick(), principal=ADMIN, path="/", history=HistoryPolicy(3600, overwrites=True))
+    before = *share(make, "modes"), keeping, make.put("/team/doc", "alice", mode=0o600)
+    opened = make.put("/team/doc", "alice"), make.change("/team/doc", "alice", mode=0o644)
+    saved = list(save_by_rename(make, BOB))
+    restore = Restore(
+        at=make.tick(),
+        principal=user,
+        item=f"{HISTORY_PATH}/{version_of(opened[0].inode_id, opened[0].at)}",
+        path="/team/doc",
+        inode_id=new_inode_id(make.now, make.token_bytes),
+        parent_ids=(),
+        overwrite=True,
+    )
+    connection = applied(FORMAT_7, *before, *opened, *saved, restore)
+    file = queries.get(connection, "/team/doc")
+    assert (file.owner, is_private(file.mode), file.blob) == ("alice", True, before[-1].blob)
+    assert queries.get_by_id(connection, saved[0].inode_id).owner == "bob"
     assert refused(connection) == []
 
 

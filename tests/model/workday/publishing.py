@@ -28,6 +28,12 @@ class Published:
     has_begun: bool = False
 
 
+def follows_local_modes(office, directory):
+    """Return whether a closed local mode makes a new entry of a directory private, because of a bucket policy."""
+    has_policy = office.published.prefix is not None and not office.published.is_suspended
+    return has_policy and directory.area is office.share and not directory.private_to
+
+
 def _key(entry):
     return "/".join(each.name for each in entry.chain[1:])
 

@@ -8,6 +8,7 @@ from operator import methodcaller
 from tests.model.workday import checks, link_uploads
 from tests.model.workday.office import ADMIN, NotPossible
 from tests.model.workday.oracle import READ, WRITE
+from tests.model.workday.publishing import follows_local_modes
 from tests.support.caller import Caller
 
 
@@ -18,7 +19,9 @@ def toggle_private(office):
         mode = 0o755 if entry.content is None else 0o644
         office.sftp(entry.owner, "chmod", entry.path, mode if entry.is_private else mode & 0o700, check=False)
         checks.check_tree(office, everywhere=True)
-        return None
+        # The session may have just created the entry, as ``scp -p`` does before it sets the mode.
+        may_close = entry.is_private and follows_local_modes(office, entry.parent)
+        return dict.fromkeys(oracle.below(entry)) if may_close else None
     office.cli(entry.owner, "chmod", "o+r" if entry.is_private else "o-r", entry.path)
     entry.is_private = not entry.is_private
     oracle.note("obstacle")
