@@ -192,8 +192,8 @@ async def confine(
     """
     access = await access_for_write(metadata, principal, path, preconditions)
     found = next((inode for inode in access.chain if inode.path == directory), None)
-    if found is None:
-        check_may_create(access, path)  # a user who cannot see the directory learns nothing about it
+    if found is None and access.level < Level.READ:
+        check_may_create(access, path)  # the directory may be there, hidden from this user
     if found is None or not found.is_directory or found.mode & OTHERS_MAY_READ:
         raise PreconditionFailed(
             f"the private directory {directory} was moved, removed or made public; nothing was stored. "

@@ -63,4 +63,6 @@ def test_invalid_values(alice, private):
 
 
 def test_a_user_who_may_not_write_there_is_told_that(bob, private):
-    assert bob.put(f"{private}/file", headers=condition(private)).refused(403, "PERMISSION_DENIED")
+    assert bob.put(f"{private}/hidden/file", headers=condition(f"{private}/hidden")).refused(
+        403, "PERMISSION_DENIED"
+    )

@@ -26,7 +26,7 @@ async def check_unused(context: FileContext, subject: str) -> None:
     the history also knows its owners by name.
 
     :raises Conflict: the name was used before.
-    :raises ServiceUnavailable: the files are being counted, so that a user's files could be missed.
+    :raises ServiceUnavailable: the usage totals are not current, so that a user's files could be missed.
     """
     kind, _, name = subject.partition(":")
     has_grants = bool(await SHARED.read_page(context.metadata, subject + SEPARATOR, limit=1))
@@ -72,7 +72,7 @@ async def _was_user(context: FileContext, name: str) -> bool:
         return True
     account = user_account(name)
     reading = await context.usage.read(metadata, context.clock, context.now(), [account])
-    if reading.accuracy is Accuracy.RECOUNTING:
+    if reading.accuracy is not Accuracy.CURRENT:
         raise ServiceUnavailable("no account can be created while the server counts its files; try again later")
     return reading.users[account].total != NOTHING
 

@@ -22,7 +22,7 @@ from callfs.errors import (
     PreconditionFailed,
 )
 from callfs.formats import is_current
-from callfs.metadata.commands import Command, Restore, SettleClaim
+from callfs.metadata.commands import Command, Move, Restore, SettleClaim
 from callfs.metadata.decisions.tree.quotas import NEEDED_ACCOUNTS
 from callfs.metadata.raft.execute import METADATA
 from callfs.migrations.exports import QueuedTask
@@ -130,5 +130,7 @@ def may_have_been_accepted(version: int, command: Command[Any], error: CallFSErr
         return version < _MODES
     if isinstance(command, Restore) and type(error) in (Conflict, PermissionDenied):
         return True  # the policy ``modes`` let a user replace a shared file with a version that they cannot read
+    if isinstance(command, Move) and command.attributes.mode is not None and isinstance(error, PermissionDenied):
+        return True  # under that policy, a file could have another owner
     follows_from_tree = isinstance(error, ContentMoved | FileAlreadyExists | PreconditionFailed)
     return version < _TODAYS_RULES and not follows_from_tree and NEEDED_ACCOUNTS not in error.details

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from callfs import paths
 from callfs.errors import CallFSError
+from callfs.metadata.buckets.versioning import outlives_replacement
 from callfs.metadata.commands import Command, CreateFile, Move, PutFile, Remove, Restore
 from callfs.metadata.decisions.effects import AddInode, ChangeInode, Effect
 from callfs.metadata.decisions.facts import Facts
@@ -20,8 +21,9 @@ from callfs.metadata.decisions.namespace.saves import vacancy_at
 from callfs.metadata.decisions.namespace.succession import with_readers
 from callfs.metadata.decisions.table import DECISIONS
 from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
-from callfs.metadata.history.items import ITEM_DEPTH, retained_of
-from callfs.model import Inode, Level
+from callfs.metadata.history.items import ITEM_DEPTH, Kind, index_item, retained_of, unindex_item
+from callfs.metadata.history.places import locate
+from callfs.model import Level
 from callfs.permissions import Access, owns
 from callfs.sharing import is_private
 
@@ -44,21 +46,23 @@ def owners_after_save(command: Command[Any], facts: Facts) -> list[Owner]:
         return []
     user, owners = command.principal.user, []
     for file in (each.inode for each in effects if isinstance(each, AddInode | ChangeInode)):
-        if file.is_directory or paths.is_hidden(file.path) or file.owner == user:
-            continue
         before = facts.inode(file.id)
-        was_own = before is None or before.owner == user
-        if was_own and (not owns(command.principal, file.owner) or _follows_deletion(user, file, facts)):
-            owners.append(Owner(file.id, user))
+        owner = user if before is None else before.owner
+        if file.is_directory or paths.is_hidden(file.path) or file.owner == owner:
+            continue
+        # An administrator's save kept the owner then too, but an upload after a deletion did not.
+        if not owns(command.principal, file.owner) or follows_deletion(user, file.path, file.created_at, facts):
+            owners.append(Owner(file.id, owner))
     return owners
 
 
-def _follows_deletion(user: str, file: Inode, facts: Facts) -> bool:
-    """Return whether a file was uploaded after its shared namesake was deleted. An administrator then kept it."""
-    record = vacancy_at(facts, user, file.parent_id, paths.name(file.path))
+def follows_deletion(user: str, path: str, created_at: int, facts: Facts) -> bool:
+    """Return whether a file takes the name of a shared one that was deleted before it was created."""
+    parent = facts.chain(path)[-1]
+    record = vacancy_at(facts, user, parent.id, paths.name(path)) if parent.path == paths.parent(path) else None
     if record is None or record.value.successor_id is not None:
         return False
-    return record.value.is_deleted and not is_private(record.value.mode) and file.created_at > record.value.at
+    return record.value.is_deleted and not is_private(record.value.mode) and created_at > record.value.at
 
 
 def owners_around_restore(command: Restore, facts: Facts) -> tuple[Sequence[Owner], Sequence[Owner]]:
@@ -69,8 +73,12 @@ def owners_around_restore(command: Restore, facts: Facts) -> tuple[Sequence[Owne
     is_item = paths.is_hidden(command.item) and version.path == command.item and len(hidden) == ITEM_DEPTH + 1
     if not is_item or file.path != destination or file.is_directory or is_private(file.mode):
         return (), ()
-    if file.owner == version.owner or file.id == retained_of(version).file_id:
+    retained, document = retained_of(version), locate(facts, hidden[ITEM_DEPTH:]).file
+    is_its_version = retained.kind is Kind.OVERWRITTEN and document is not None and document[-1].id == file.id
+    if not is_its_version or file.id == retained.file_id or file.owner == version.owner:
         return (), ()
+    if outlives_replacement(live, file):
+        return (), ()  # the record of an S3 version would keep the lent owner
     lent = (*live[:-1], replace(file, owner=version.owner))
     if min(Access.along(command.principal, chain).level_at(destination) for chain in (live, lent)) < Level.WRITE:
         return (), ()  # the owner decides whether the restore is permitted
@@ -82,6 +90,8 @@ def set_owner(owner: Owner, facts: Facts) -> Sequence[Effect]:
     if (file := facts.inode(owner.inode_id)) is None:
         return ()
     changed, entries = with_readers(file, Readers(file.mode, owner.user)), ForeignEntries(facts)
+    if paths.is_hidden(file.path):
+        return (ChangeInode(changed), *unindex_item(file), *index_item(changed, retained_of(changed)))
     ancestors = facts.chain(file.path)[:-1]
     entries.change(ancestors, entries.is_foreign(file, ancestors[-1]), entries.is_foreign(changed, ancestors[-1]))
     return (ChangeInode(changed), *entries.effects())

@@ -18,7 +18,7 @@ from callfs.locks.raft.table import LockTable
 from callfs.metadata.accounts import KEYS, Key
 from callfs.metadata.commands import Restore, RevokeLink, SetDirectory, WriteRecords
 from callfs.metadata.decisions.namespace.grants import SetAccess
-from callfs.metadata.history.items import HISTORY_PATH, version_of
+from callfs.metadata.history.items import BY_PATH, HISTORY_PATH, Kind, retained_of, version_of
 from callfs.metadata.history.policy import HistoryPolicy
 from callfs.metadata.raft.codec import encode_command
 from callfs.metadata.raft.execute import METADATA
@@ -190,25 +190,72 @@ def test_a_user_can_close_what_a_save_made_theirs(applied, make, policy, save, u
     assert refused(connection) == []
 
 
-@pytest.mark.parametrize("user", [ADMIN, Principal("alice")])
-def test_a_restored_private_version_closes_the_file_of_another_user(applied, make, user):
+def share_with_history(make):
     keeping = SetDirectory(at=make.tick(), principal=ADMIN, path="/", history=HistoryPolicy(3600, overwrites=True))
-    before = *share(make, "modes"), keeping, make.put("/team/doc", "alice", mode=0o600)
-    opened = make.put("/team/doc", "alice"), make.change("/team/doc", "alice", mode=0o644)
-    saved = list(save_by_rename(make, BOB))
-    restore = Restore(
+    return *share(make, "modes"), keeping
+
+
+def restoring(make, user, inode_id, retained_at):
+    return Restore(
         at=make.tick(),
         principal=user,
-        item=f"{HISTORY_PATH}/{version_of(opened[0].inode_id, opened[0].at)}",
+        item=f"{HISTORY_PATH}/{version_of(inode_id, retained_at)}",
         path="/team/doc",
         inode_id=new_inode_id(make.now, make.token_bytes),
         parent_ids=(),
         overwrite=True,
     )
+
+
+def indexed_items(connection):
+    rows = connection.execute("SELECT key, value FROM records WHERE key LIKE ?", (BY_PATH.prefix + "%",))
+    return {each.value.id: each.value for each in BY_PATH.decode(rows.fetchall())}
+
+
+def test_an_upload_after_a_deletion_leaves_the_old_file_in_the_trash(applied, make):
+    before = *share_with_history(make), make.put("/team/doc", "alice")
+    item = indexed_items(applied(FORMAT_7, *before, *save_by_upload(make, BOB)))[before[-1].inode_id]
+    assert retained_of(item).kind is Kind.DELETED
+
+
+def test_an_administrators_save_ignores_an_earlier_deletion(applied, make):
+    before = *share(make, "modes"), make.put("/team/doc", "alice")
+    deleted = make.remove("/team/doc", principal=ADMIN, is_save=True)
+    connection = applied(FORMAT_7, *before, deleted, make.put("/team/doc", "bob"), *save_by_rename(make, ADMIN))
+    assert queries.get(connection, "/team/doc").owner == "bob"
+
+
+def test_a_file_that_an_administrator_moves_to_a_deleted_name_keeps_its_owner(applied, make):
+    before = *share(make, "modes"), make.put("/team/doc", "alice")
+    deleted, new = make.remove("/team/doc", principal=ADMIN, is_save=True), make.put("/team/new", "bob")
+    move = make.move("/team/new", "/team/doc", principal=ADMIN, readers=Intent.KEEP)
+    moved = replace(move, save_began=move.at), make.change("/team/doc", "bob", mode=0o600)
+    file = queries.get(applied(FORMAT_7, *before, deleted, new, *moved), "/team/doc")
+    assert (file.owner, is_private(file.mode)) == ("bob", True)
+
+
+def test_the_link_of_an_unrelated_file_does_not_serve_a_restored_version(applied, make):
+    before = *share_with_history(make), make.put("/team/doc", "alice", mode=0o600)
+    saved = [*save_by_rename(make, Principal("alice")), make.change("/team/doc", "alice", mode=0o644)]
+    deleted, other = make.remove("/team/doc", principal=ADMIN, permanent=True), make.put("/team/doc", "bob")
+    link = make.issue_link(replace(ROOT_INODE, path=other.path, id=other.inode_id), "bob")
+    restore = restoring(make, Principal("alice"), before[-1].inode_id, saved[1].at)
+    connection = applied(FORMAT_7, *before, *saved, deleted, other, link, restore)
+    assert queries.get(connection, "/team/doc").blob == before[-1].blob
+    assert queries.get_link(connection, link.token_hash).inode_id == other.inode_id
+
+
+@pytest.mark.parametrize("user", [ADMIN, Principal("alice")])
+def test_a_restored_private_version_closes_the_file_of_another_user(applied, make, user):
+    before = *share_with_history(make), make.put("/team/doc", "alice", mode=0o600)
+    opened = make.put("/team/doc", "alice"), make.change("/team/doc", "alice", mode=0o644)
+    saved = list(save_by_rename(make, BOB))
+    restore = restoring(make, user, opened[0].inode_id, opened[0].at)
     connection = applied(FORMAT_7, *before, *opened, *saved, restore)
     file = queries.get(connection, "/team/doc")
     assert (file.owner, is_private(file.mode), file.blob) == ("alice", True, before[-1].blob)
-    assert queries.get_by_id(connection, saved[0].inode_id).owner == "bob"
+    replaced = queries.get_by_id(connection, saved[0].inode_id)
+    assert replaced.owner == indexed_items(connection)[replaced.id].owner == "bob"
     assert refused(connection) == []
 
 
