@@ -140,6 +140,33 @@ def test_a_closed_mode_hides_a_new_entry_outside_shares_and_in_public(admin, tea
     assert private == ([] if place == "team" else ["directory", "open", "renamed", "stored"])
 
 
+@pytest.mark.parametrize("is_open", [True, False])
+def test_a_closed_temporary_file_leaves_the_readers_of_the_file_that_it_updates(admin, sftp, elsewhere, is_open):
+    """rsync copies the local mode to its temporary file."""
+    for name, mode in (("shared", 0o644), ("private", 0o600), ("new", None)):
+        if mode:
+            write_file(sftp, f"{elsewhere}/{name}", b"old")
+            admin.change(f"{elsewhere}/{name}", mode=mode)
+        with open_file(sftp, temporary := f"{elsewhere}/.{name}.x3Ab9z") as file:
+            file.write(b"new")
+            if is_open:
+                file.chmod(0o600)
+        if not is_open:
+            sftp.chmod(temporary, 0o600)
+        assert admin.stat(temporary).is_private
+        sftp.posix_rename(temporary, f"{elsewhere}/{name}")
+    found = {each.name: (each.is_private, admin.read(each.path)) for each in admin.list(elsewhere)}
+    assert found == {"new": (True, b"new"), "private": (True, b"new"), "shared": (False, b"new")}
+
+
+def test_a_closed_upload_after_a_deletion_is_a_new_private_file(admin, sftp, elsewhere):
+    write_file(sftp, path := f"{elsewhere}/key.pem", b"exposed")
+    sftp.remove(path)
+    write_file(sftp, path, b"secret")
+    sftp.chmod(path, 0o600)
+    assert admin.stat(path).is_private
+
+
 @pytest.mark.parametrize("mode", [0o600, 0o640])
 @pytest.mark.parametrize("is_open", [False, True])
 def test_a_later_session_can_repeat_an_ignored_mode(node, admin, team, sftp, mode, is_open):

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from tests.model.workday.office import ADMIN, ESTABLISHED_SECONDS, Office
-from tests.model.workday.programs import TRACES
+from tests.model.workday.programs import TRACES, closes_a_new_document
 from tests.model.workday.replay import Replay, is_closed, sets_mode
 from tests.programs.catalog import DOCUMENT, PAIRS, Effect, effect_of
 from tests.programs.trace import load_traces
@@ -19,6 +19,9 @@ def _cases():
         situations = ["private", "shared", "colleague"]
         if any(sets_mode(request) and request.paths == (".",) for request in by_privacy[True]):
             situations.append("private_directory")
+        if not closes_a_new_document(program, by_privacy[False]):
+            situations.append("published")
+        situations.append("published_colleague")
         yield from ((program, transport, situation) for situation in situations)
 
 
@@ -52,6 +55,8 @@ def _create_document(office, situation):
         office.http(owner, "PATCH", f"/v1/files{path}", {"mode": "0600"})
     if situation == "private_directory":
         office.http(owner, "PATCH", f"/v1/files{directory}", {"mode": "0700"})
+    if situation.startswith("published"):
+        office.cli(ADMIN, "grant", directory, "anyone", "read")
     office.skip(ESTABLISHED_SECONDS)
     return path
 
@@ -59,11 +64,13 @@ def _create_document(office, situation):
 @pytest.mark.parametrize(("program", "transport", "situation"), list(_cases()))
 def test_a_trace(office, program, transport, situation):
     owner, other = office.users[:2]
-    user, colleague = (other, owner) if situation == "colleague" else (owner, other)
+    user, colleague = (other, owner) if situation.endswith("colleague") else (owner, other)
     path, effect = _create_document(office, situation), effect_of(program)
     before = office.now()
 
-    replay = Replay(office, path, user, colleague, {"old": OLD, "new": NEW})
+    replay = Replay(
+        office, path, user, colleague, {"old": OLD, "new": NEW}, follows_modes=situation.startswith("published")
+    )
     replay.play(TRACES[program, transport][situation.startswith("private")], {})
     replay.check_result(effect)
     if effect is Effect.ROTATE:

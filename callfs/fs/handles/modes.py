@@ -29,10 +29,12 @@ class Created(NamedTuple):
     A file that the session has lately created.
 
     :param is_guarded: whether only this session has made it private. Its ``chmod`` can undo that.
+    :param has_local_mode: whether a ``chmod`` did that, and not the guess.
     """
 
     file: File
     is_guarded: bool
+    has_local_mode: bool = False
 
 
 class CreationModes:
@@ -67,7 +69,7 @@ class CreationModes:
     def guard(self, path: str, inode: Inode | None) -> None:
         """Record that the session has closed its new file. rsync does that before it sets the final mode."""
         if (created := self.created(path, inode)) is not None:
-            self.note_file(path, created.file, is_guarded=True)
+            self._files[path] = Created(created.file, is_guarded=True, has_local_mode=True)
 
     def forget_file(self, path: str) -> None:
         """Record that a file is no longer as the session created it."""

@@ -38,8 +38,9 @@ from callfs.metadata.commands import AttributeChanges
 from callfs.metadata.decisions.namespace.readers import copied_mode, needs_mark
 from callfs.metadata.upload_marks import mark_name
 from callfs.model import Inode, Preconditions, Principal
+from callfs.permissions import OTHERS_MAY_READ
 from callfs.runtime.deferreds import Signal
-from callfs.sharing import ignores_local_modes, is_private
+from callfs.sharing import Intent, ignores_local_modes, is_private
 
 MAX_FILES_PER_USER = 1024
 """Maximum number of open files in all of a user's sessions in one process. A reader can buffer several MiB."""
@@ -503,7 +504,9 @@ class HandleTable:
         closes = opens = False
         if stored is not None and (mode := changes.mode) is not None:
             closes = is_private(mode) and not is_private(stored.mode)
-            if closes and not (self._writes.has_created(stored) and not ignores_local_modes(chain[:-1])):
+            # A successor that has kept the owner of a deleted file is that user's document.
+            is_new = self._writes.has_created(stored) and stored.owner == self.state.principal.user
+            if closes and not (is_new and not ignores_local_modes(chain[:-1])):
                 closes = False
                 self._writes.check_chmod(
                     self.state.principal.user, await self._session.stat_for_removal(path), mode
@@ -622,12 +625,17 @@ class HandleTable:
             overwrite = False
         created = self._modes.created(source, inode)
         opened_at = None if created is None else created.file.opened_at
+        # rsync gives its temporary file the local mode, which must not close the file that it saves.
+        is_local = created is not None and created.has_local_mode and is_private(inode.mode)
+        is_local = is_local and paths.parent(source) == paths.parent(destination)
 
         async def move(stamp: str | None) -> Inode:
             request = MoveRequest(
                 source=source,
                 destination=destination,
                 overwrite=overwrite,
+                attributes=AttributeChanges(mode=inode.mode | OTHERS_MAY_READ if is_local else None),
+                readers=Intent.LOCAL if is_local else None,
                 preconditions=Preconditions(if_match=etags, delivery=stamp),
                 destination_if_match=replaced_etags,
                 is_save=True,

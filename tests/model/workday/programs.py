@@ -1,10 +1,10 @@
 """The step that replays a real program. See :mod:`tests.model.workday.work` for what a step returns."""
 
 from tests.model.workday import checks, publishing, recovery
-from tests.model.workday.office import ESTABLISHED_SECONDS
+from tests.model.workday.office import ESTABLISHED_SECONDS, NotPossible
 from tests.model.workday.oracle import Content, Entry
 from tests.model.workday.player import SCRATCH
-from tests.model.workday.replay import Replay, is_closed
+from tests.model.workday.replay import Replay, is_closed, sets_mode
 from tests.programs.catalog import DOCUMENT, Effect, effect_of
 from tests.programs.trace import distinct_traces
 
@@ -60,17 +60,26 @@ def _choose_names(office, requests, effect):
     return {name: f"{office.random.getrandbits(40):x}" for name in sorted(temporary)}
 
 
+def closes_a_new_document(program, requests):
+    """Return whether a program deletes the document and uploads a closed file, which counts as a new one."""
+    modes = [each.options["mode"] for each in requests if sets_mode(each) and each.paths == (DOCUMENT,)]
+    return effect_of(program) is Effect.RECREATE and any(map(is_closed, modes))
+
+
 def run_a_program(office):
     oracle = office.oracle
     file, user = office.pick_file()
     program, transport = office.pick(TRACES)
     requests, effect = TRACES[program, transport][file.is_private], effect_of(program)
     directory = file.parent
+    follows_modes = publishing.follows_local_modes(office, directory)
+    if follows_modes and user == file.owner and closes_a_new_document(program, requests):
+        raise NotPossible  # it is meant to change the readers
     office.events.append(f"# {program} on {transport}")
     office.skip(office.pick([0, ESTABLISHED_SECONDS]))
     colleague = office.pick(oracle.writers(directory) - {user} or set(office.users) - {user})
     contents = {"old": file.content.data, "new": oracle.next_content().data}
-    replay = Replay(office, file.path, user, colleague, contents, oracle.keeps[file.area])
+    replay = Replay(office, file.path, user, colleague, contents, oracle.keeps[file.area], follows_modes)
     disturbances = _Disturbances(replay, colleague in oracle.writers(directory))
     replay.play(requests, _choose_names(office, requests, effect), disturbances)
     if disturbances.has_slept:

@@ -2,10 +2,12 @@
 
 import itertools
 import re
+from posixpath import basename
 
 from tests.model.workday import checks, work
 from tests.model.workday.office import ADMIN, KEEP_ALL, NotPossible
 from tests.model.workday.oracle import Content, Entry, is_within
+from tests.model.workday.player import SCRATCH
 
 LARGE = 20_000
 
@@ -194,6 +196,21 @@ def roll_back(office):
     return roll_back_to(office, office.pick([user, ADMIN]), directory, moment, renames)
 
 
+def _without_temporary_files(office, sizes):
+    """
+    Delete the temporary files that a rollback has returned, and return the other sizes.
+
+    A name that is deleted and refilled within a minute counts as one file, which also exists in between.
+    """
+    scratch = {len(content) for content in SCRATCH.values()}
+    returned = {
+        path for path, size in sizes.items() if size in scratch and not checks.NAME.fullmatch(basename(path))
+    }
+    for path in returned:
+        office.http(ADMIN, "DELETE", f"/v1/files{path}")
+    return {path: size for path, size in sizes.items() if path not in returned}
+
+
 def roll_back_to(office, user, directory, moment, renames):
     oracle, area, former = office.oracle, directory.area, moment.entries[directory][0]
     command = ["rollback", directory.path, "--to", moment.time, *["--renames"] * renames]
@@ -206,7 +223,7 @@ def roll_back_to(office, user, directory, moment, renames):
         office.cli(user, *command, "--dry-run", check=False)
         checks.check_tree(office, everywhere=True)
     result = office.cli(user, *command, check=False)
-    sizes = checks.sizes(checks.listing(office, area))
+    sizes = _without_temporary_files(office, checks.sizes(checks.listing(office, area)))
     if _has_recovered(office, result):
         for path, (entry, content, readers) in then.items():
             # A user is not told about entries that are hidden from them.

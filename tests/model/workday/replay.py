@@ -33,14 +33,15 @@ class Replay:
     :param colleague: another user, who must not read a private document.
     :param contents: the document's ``old`` and ``new`` content.
     :param keeps: what the history keeps, as in the oracle.
+    :param follows_modes: whether a closed mode makes a new file private, as where anyone can read.
     :ivar is_private: whether the document, its directory and its siblings should be private, by path.
     :ivar entries: the directory and its entries after the last request, by path.
     """
 
-    def __init__(self, office, path, user, colleague, contents, keeps=KEEP_ALL):
+    def __init__(self, office, path, user, colleague, contents, keeps=KEEP_ALL, follows_modes=False):
         self.office, self.path, self.directory = office, path, dirname(path)
         self.user, self.colleague = user, colleague
-        self._contents, self._keeps = contents, keeps
+        self._contents, self._keeps, self._follows_modes = contents, keeps, follows_modes
         self._player = Player(office, user, contents)
         self.entries = self._before = self._list() | self._look_at_directory()
         self.is_private = {path: is_closed(entry["mode"]) for path, entry in self.entries.items()}
@@ -118,7 +119,7 @@ class Replay:
                 assert not is_private, f"sentence 3: {path} has become private"
             elif self._was_private:
                 assert is_private or path not in self._holders(), f"sentence 2: {path} exposes the old content"
-            else:
+            elif not self._follows_modes:
                 assert not is_private, f"sentence 1: {path} does not have the readers of its directory"
 
     def _check_access(self):
