@@ -318,7 +318,7 @@ class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="m
     :param min_keep: the shortest time in seconds for which a replaced entry is retained, whatever the policy.
     :param usage: see :class:`CreateFile`.
     :param readers: see :class:`CreateFile`. Without it, the entry inherits nothing, as when a move is undone. If
-        only attributes are set, ``LOCAL`` says that the mode may be a copied one.
+        only attributes are set, or in a save, ``LOCAL`` says that the mode may be a copied one.
     :param save_began: see :class:`CreateFile`. It refers to the source, and requires ``readers``.
     :raises callfs.errors.Conflict: the source would leave a protected directory or replace one, either path
         is in a versioned bucket, or ``destination_inside`` does not hold.

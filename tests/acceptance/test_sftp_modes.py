@@ -159,6 +159,32 @@ def test_a_closed_temporary_file_leaves_the_readers_of_the_file_that_it_updates(
     assert found == {"new": (True, b"new"), "private": (True, b"new"), "shared": (False, b"new")}
 
 
+def test_a_closed_temporary_file_stays_closed_unless_it_saves_the_sessions_content(admin, team, sftp):
+    admin.write(f"{team}/shared", b"old")
+    admin.set_grants(team, {"anyone": "read"})
+    for name in ("kept", "filled"):
+        write_file(sftp, f"{team}/{name}", b"")
+        sftp.chmod(f"{team}/{name}", 0o640)
+    admin.write(f"{team}/filled", b"secret")
+    admin.set_grants(team, {"anyone": None})
+    sftp.posix_rename(f"{team}/kept", f"{team}/free")
+    sftp.posix_rename(f"{team}/filled", f"{team}/shared")
+    assert {each.name: each.is_private for each in admin.list(team)} == {"free": True, "shared": True}
+    assert sftp.stat(f"{team}/free").st_mode & 0o777 == 0o640
+
+
+def test_rsync_can_repeat_the_mode_that_a_save_has_ignored(node, sftp, elsewhere):
+    for name in ("document", "temporary"):
+        write_file(sftp, f"{elsewhere}/{name}", b"1")
+    sftp.chmod(f"{elsewhere}/temporary", 0o600)
+    sftp.posix_rename(f"{elsewhere}/temporary", path := f"{elsewhere}/document")
+    eventually(lambda: logged(node, "sftp_mode_ignored", path))
+    with closing(Caller(node, "alice")) as later:
+        later.sftp.utime(elsewhere, (1, 1))
+        later.sftp.chmod(path, 0o600)
+        assert later.sftp.stat(path).st_mode & 0o004
+
+
 def test_a_closed_upload_after_a_deletion_is_a_new_private_file(admin, sftp, elsewhere):
     write_file(sftp, path := f"{elsewhere}/key.pem", b"exposed")
     sftp.remove(path)

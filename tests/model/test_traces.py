@@ -20,8 +20,7 @@ def _cases():
         if any(sets_mode(request) and request.paths == (".",) for request in by_privacy[True]):
             situations.append("private_directory")
         if not closes_a_new_document(program, by_privacy[False]):
-            situations.append("published")
-        situations.append("published_colleague")
+            situations += ["published", "published_colleague"]
         yield from ((program, transport, situation) for situation in situations)
 
 

@@ -36,6 +36,12 @@ class Created(NamedTuple):
     is_guarded: bool
     has_local_mode: bool = False
 
+    def has_local_mode_for(self, inode: Inode) -> bool:
+        """Return whether the stored file has the session's own content, and is private through its ``chmod``."""
+        own = self.file.inode
+        is_own = own is not None and own.content_id == inode.content_id
+        return self.has_local_mode and is_own and not inode.mode & OTHERS_MAY_READ
+
 
 class CreationModes:
     """The evidence of one session from which the modes of its new entries follow."""

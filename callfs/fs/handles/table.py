@@ -38,7 +38,6 @@ from callfs.metadata.commands import AttributeChanges
 from callfs.metadata.decisions.namespace.readers import copied_mode, needs_mark
 from callfs.metadata.upload_marks import mark_name
 from callfs.model import Inode, Preconditions, Principal
-from callfs.permissions import OTHERS_MAY_READ
 from callfs.runtime.deferreds import Signal
 from callfs.sharing import Intent, ignores_local_modes, is_private
 
@@ -504,9 +503,7 @@ class HandleTable:
         closes = opens = False
         if stored is not None and (mode := changes.mode) is not None:
             closes = is_private(mode) and not is_private(stored.mode)
-            # A successor that has kept the owner of a deleted file is that user's document.
-            is_new = self._writes.has_created(stored) and stored.owner == self.state.principal.user
-            if closes and not (is_new and not ignores_local_modes(chain[:-1])):
+            if closes and not (self._writes.has_created(stored) and not ignores_local_modes(chain[:-1])):
                 closes = False
                 self._writes.check_chmod(
                     self.state.principal.user, await self._session.stat_for_removal(path), mode
@@ -626,15 +623,16 @@ class HandleTable:
         created = self._modes.created(source, inode)
         opened_at = None if created is None else created.file.opened_at
         # rsync gives its temporary file the local mode, which must not close the file that it saves.
-        is_local = created is not None and created.has_local_mode and is_private(inode.mode)
-        is_local = is_local and paths.parent(source) == paths.parent(destination)
+        is_local = created is not None and created.has_local_mode_for(inode)
+        if is_local:
+            etags = etags or (inode.etag or "",)
 
         async def move(stamp: str | None) -> Inode:
             request = MoveRequest(
                 source=source,
                 destination=destination,
                 overwrite=overwrite,
-                attributes=AttributeChanges(mode=inode.mode | OTHERS_MAY_READ if is_local else None),
+                attributes=AttributeChanges(mode=inode.mode if is_local else None),
                 readers=Intent.LOCAL if is_local else None,
                 preconditions=Preconditions(if_match=etags, delivery=stamp),
                 destination_if_match=replaced_etags,
@@ -642,6 +640,8 @@ class HandleTable:
                 opened_at=opened_at,
             )
             moved = await session.move(request)
+            if is_local:
+                log_if_ignored(self.state.principal.user, destination, inode.mode, moved.inode.mode)
             presence.note_own(inode, replaced, moved.inode)
             self._writes.note_move(source, destination, is_replacing=replaced is not None)
             self._modes.forget_file(source)

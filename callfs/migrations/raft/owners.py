@@ -23,6 +23,8 @@ from callfs.metadata.decisions.table import DECISIONS
 from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
 from callfs.metadata.history.items import ITEM_DEPTH, Kind, index_item, retained_of, unindex_item
 from callfs.metadata.history.places import locate
+from callfs.metadata.records import Stored
+from callfs.metadata.vacancies import Vacancy
 from callfs.model import Level
 from callfs.permissions import Access, owns
 from callfs.sharing import is_private
@@ -51,22 +53,23 @@ def owners_after_save(command: Command[Any], facts: Facts) -> list[Owner]:
         if file.is_directory or paths.is_hidden(file.path) or file.owner == owner:
             continue
         # An administrator's save kept the owner then too, but an upload after a deletion did not.
-        if not owns(command.principal, file.owner) or follows_deletion(user, file.path, file.created_at, facts):
+        if not owns(command.principal, file.owner) or earlier_deletion(user, file.path, file.created_at, facts):
             owners.append(Owner(file.id, owner))
     return owners
 
 
-def follows_deletion(user: str, path: str, created_at: int, facts: Facts) -> bool:
-    """Return whether a file takes the name of a shared one that was deleted before it was created."""
+def earlier_deletion(user: str, path: str, created_at: int, facts: Facts) -> Stored[Vacancy] | None:
+    """Return the vacancy at a free name, if a shared file was deleted there before the new one was created."""
     parent = facts.chain(path)[-1]
     record = vacancy_at(facts, user, parent.id, paths.name(path)) if parent.path == paths.parent(path) else None
     if record is None or record.value.successor_id is not None:
-        return False
-    return record.value.is_deleted and not is_private(record.value.mode) and created_at > record.value.at
+        return None
+    vacancy = record.value
+    return record if vacancy.is_deleted and not is_private(vacancy.mode) and created_at > vacancy.at else None
 
 
-def owners_around_restore(command: Restore, facts: Facts) -> tuple[Sequence[Owner], Sequence[Owner]]:
-    """Return the owners before and after a restore that let a version keep its own when it replaces a file."""
+def owners_around_restore(command: Restore, facts: Facts) -> tuple[Sequence[Effect], Sequence[Owner]]:
+    """Return the effects that lend a file the owner of the version that replaces it, and its owner afterwards."""
     hidden, destination = facts.chain(command.item), command.destination or command.path
     live = facts.chain(destination)
     version, file = hidden[-1], live[-1]
@@ -82,7 +85,7 @@ def owners_around_restore(command: Restore, facts: Facts) -> tuple[Sequence[Owne
     lent = (*live[:-1], replace(file, owner=version.owner))
     if min(Access.along(command.principal, chain).level_at(destination) for chain in (live, lent)) < Level.WRITE:
         return (), ()  # the owner decides whether the restore is permitted
-    return [Owner(file.id, version.owner)], [Owner(file.id, file.owner)]
+    return set_owner(Owner(file.id, version.owner), facts), [Owner(file.id, file.owner)]
 
 
 def set_owner(owner: Owner, facts: Facts) -> Sequence[Effect]:

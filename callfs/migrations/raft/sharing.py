@@ -23,6 +23,7 @@ from callfs.metadata.commands import (
     Restore,
     SetDirectory,
 )
+from callfs.metadata.decisions.effects import Effect
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.metadata.decisions.namespace.members import shares_as_owner
@@ -31,7 +32,7 @@ from callfs.metadata.decisions.namespace.replacing import succession_of_move
 from callfs.metadata.decisions.tree.charges import charge_mover
 from callfs.metadata.decisions.tree.lookup import resolve_path
 from callfs.metadata.system_attributes import SHARING
-from callfs.migrations.raft.owners import Owner, follows_deletion, owners_after_save, owners_around_restore
+from callfs.migrations.raft.owners import Owner, earlier_deletion, owners_after_save, owners_around_restore
 from callfs.model import Inode, Level
 from callfs.permissions import Access, owns
 from callfs.sharing import Intent, closed, is_private
@@ -54,10 +55,10 @@ def _saved_path(command: Command[Any]) -> str | None:
 
 
 class Equivalent(NamedTuple):
-    """A command under today's rules, and the owners to set before and after it."""
+    """A command under today's rules, the effects that precede it, and the owners to set after it."""
 
     command: Command[Any]
-    before: Sequence[Owner] = ()
+    before: Sequence[Effect] = ()
     after: Sequence[Owner] = ()
 
 
@@ -82,10 +83,10 @@ class SharingPolicies:
         command = self._rewrite(command, new_policy, facts)
         if (path := _saved_path(command)) is None or self._is_explicit(facts.chain(path)):
             return Equivalent(command)
-        if isinstance(command, CreateFile | PutFile) and follows_deletion(
-            command.principal.user, path, command.at, facts
+        if isinstance(command, CreateFile | PutFile) and (
+            vacancy := earlier_deletion(command.principal.user, path, command.at, facts)
         ):
-            return Equivalent(replace(command, save_began=None))
+            return Equivalent(command, before=[vacancy.delete()])  # it inherited nothing
         return Equivalent(command, after=owners_after_save(command, facts))
 
     def _rewrite(self, command: Command[Any], new_policy: str | None, facts: Facts) -> Command[Any]:

@@ -14,6 +14,7 @@ from callfs.cluster.interfaces import Outcome, SnapshotMeta, StateUnusable, Step
 from callfs.errors import CallFSError, LinkNotFound
 from callfs.ids import TokenBytes, new_inode_id
 from callfs.metadata.commands import Command, CreateDirectory, CreateFile, PutFile, WriteRecords
+from callfs.metadata.decisions.effects import Effect
 from callfs.metadata.raft.codec import UnknownCommand, decode_command, decode_outcome, encode_command
 from callfs.metadata.raft.execute import METADATA, StatePart
 from callfs.metadata.raft.writer import StateWriter
@@ -22,7 +23,7 @@ from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.metadata.sqlite.queries import named_blobs
 from callfs.metadata.sqlite.transaction import Transaction
 from callfs.migrations.raft.commands import Converted, convert, may_have_been_accepted
-from callfs.migrations.raft.owners import Owner, set_owner
+from callfs.migrations.raft.owners import set_owner
 from callfs.migrations.raft.sharing import SharingPolicies, depends_on_policy
 from callfs.migrations.stores.replication_queue import commands_for
 from callfs.migrations.stores.superseded_keys import key_changes
@@ -103,21 +104,21 @@ def _apply(
             equivalent = policies.convert(command, each.sharing, Transaction(connection).facts)
             data = METADATA + encode_command(equivalent.command)
             batch = [replace(step, request=replace(step.request, command=data))]
+            _write(connection, equivalent.before)
             if equivalent.after:
-                _set_owners(connection, equivalent.before)
                 yield from zip(batch, writer.apply(batch), strict=True)
-                _set_owners(connection, equivalent.after)
+                for owner in equivalent.after:
+                    _write(connection, set_owner(owner, Transaction(connection).facts))
                 batch = []
         else:
             batch.append(step)
     yield from zip(batch, writer.apply(batch) if batch else (), strict=True)
 
 
-def _set_owners(connection: sqlite3.Connection, owners: Sequence[Owner]) -> None:
+def _write(connection: sqlite3.Connection, effects: Sequence[Effect]) -> None:
     connection.execute("BEGIN IMMEDIATE")
     transaction = Transaction(connection)
-    for owner in owners:
-        transaction.write(set_owner(owner, transaction.facts))
+    transaction.write(effects)
     transaction.flush()
     connection.execute("COMMIT")
 

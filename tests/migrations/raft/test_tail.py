@@ -218,6 +218,16 @@ def test_an_upload_after_a_deletion_leaves_the_old_file_in_the_trash(applied, ma
     assert retained_of(item).kind is Kind.DELETED
 
 
+def test_an_upload_after_a_deletion_leaves_no_links_to_inherit(applied, make):
+    before = *share_with_history(make), make.put("/team/x", "bob"), make.put("/team/doc", "alice")
+    link = make.issue_link(replace(ROOT_INODE, path="/team/doc", id=before[-1].inode_id))
+    replaced = *save_by_upload(make, BOB), make.move("/team/doc", "/team/away", "bob")
+    move = make.move("/team/x", "/team/doc", "bob", readers=Intent.KEEP)
+    connection = applied(FORMAT_7, *before, link, *replaced, replace(move, save_began=move.at))
+    assert queries.get(connection, "/team/doc").id == before[-2].inode_id
+    assert queries.get_link(connection, link.token_hash).inode_id == before[-1].inode_id
+
+
 def test_an_administrators_save_ignores_an_earlier_deletion(applied, make):
     before = *share(make, "modes"), make.put("/team/doc", "alice")
     deleted = make.remove("/team/doc", principal=ADMIN, is_save=True)

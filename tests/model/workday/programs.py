@@ -73,7 +73,7 @@ def run_a_program(office):
     requests, effect = TRACES[program, transport][file.is_private], effect_of(program)
     directory = file.parent
     follows_modes = publishing.follows_local_modes(office, directory)
-    if follows_modes and user == file.owner and closes_a_new_document(program, requests):
+    if follows_modes and closes_a_new_document(program, requests):
         raise NotPossible  # it is meant to change the readers
     office.events.append(f"# {program} on {transport}")
     office.skip(office.pick([0, ESTABLISHED_SECONDS]))

@@ -73,17 +73,11 @@ def decide_readers(
     """
     if predecessor is not None and predecessor.relation is Relation.OVERWRITE:
         return _overwritten(principal, path, predecessor, intent is Intent.PRIVATE)
-    is_save = predecessor is not None and predecessor.relation is Relation.SAVE
-    if intent is Intent.PRIVATE or (closes_new_entry(intent, ancestors) and not is_save):
+    if intent is Intent.PRIVATE or (intent is Intent.LOCAL and not ignores_local_modes(ancestors)):
         source = Readers(closed(source.mode), source.owner)
     if predecessor is None:
         return source
     return _inherited(principal, source, predecessor)
-
-
-def closes_new_entry(intent: Intent | None, ancestors: Sequence[Inode]) -> bool:
-    """Return whether an intent makes an entry private if it replaces no other."""
-    return intent is Intent.PRIVATE or (intent is Intent.LOCAL and not ignores_local_modes(ancestors))
 
 
 def _overwritten(principal: Principal, path: str, file: Predecessor, must_close: bool) -> Readers:

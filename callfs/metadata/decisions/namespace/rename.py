@@ -46,8 +46,8 @@ from callfs.metadata.decisions.history.tracking import (
     track_save,
 )
 from callfs.metadata.decisions.namespace.moving_out import check_may_move_out
-from callfs.metadata.decisions.namespace.readers import copied_mode, mark_after_chmod
-from callfs.metadata.decisions.namespace.replacing import leave_name, succession_of_move
+from callfs.metadata.decisions.namespace.readers import BY_CHMOD, copied_mode, mark_after_chmod
+from callfs.metadata.decisions.namespace.replacing import leave_name, local_mode_of, succession_of_move
 from callfs.metadata.decisions.namespace.saves import open_for_save
 from callfs.metadata.decisions.namespace.succession import Succession, moved_links, succeed, succeed_renamed
 from callfs.metadata.decisions.placement.goals import moved_goals
@@ -112,6 +112,8 @@ def move(command: Move, facts: Facts) -> Decision:
     if command.readers is not None:
         succession = succession_of_move(command, inode, lookup, facts)
         _check_mode(succession.readers.mode, access, facts)
+        if local_mode_of(command) is not None and not is_private(succession.readers.mode):
+            inode = system_attributes.with_attribute(inode, system_attributes.IGNORED_MODE, BY_CHMOD)
     check_inside(lookup.ancestors, command.destination, Preconditions(inside=command.destination_inside))
     check_stays_inside(access.chain, command.destination, command.at)
     for chain in (access.chain, lookup.chain):

@@ -2,6 +2,8 @@
 
 from collections.abc import Sequence
 
+from msgspec.structs import replace
+
 from callfs import paths
 from callfs.metadata.backup_names import becomes_backup, is_backup_of
 from callfs.metadata.commands import Move
@@ -12,12 +14,28 @@ from callfs.metadata.decisions.namespace.saves import Arrival, fill_vacancy, is_
 from callfs.metadata.decisions.namespace.succession import Succession, with_readers
 from callfs.metadata.decisions.tree.lookup import PathLookup
 from callfs.model import Inode, Level
-from callfs.permissions import Access
-from callfs.sharing import Intent
+from callfs.permissions import OTHERS_MAY_READ, Access
+from callfs.sharing import Intent, is_private
 
 
 def succession_of_move(command: Move, inode: Inode, lookup: PathLookup, facts: Facts) -> Succession:
     """Return what a moved entry inherits at its destination."""
+    if (mode := local_mode_of(command)) is not None:
+        command = replace(command, readers=Intent.KEEP)
+        opened = replace(command, attributes=replace(command.attributes, mode=mode | OTHERS_MAY_READ))
+        as_save = _succession(opened, inode, lookup, facts)
+        if as_save.readers.gets_links and not is_private(as_save.readers.mode):
+            return as_save
+    return _succession(command, inode, lookup, facts)
+
+
+def local_mode_of(command: Move) -> int | None:
+    """Return the closed local mode of an editor's temporary file. It does not count if that saves a shared file."""
+    is_local = command.readers is Intent.LOCAL and command.save_began is not None
+    return command.attributes.mode if is_local else None
+
+
+def _succession(command: Move, inode: Inode, lookup: PathLookup, facts: Facts) -> Succession:
     principal, path, requested = command.principal, command.destination, command.attributes
     source = Readers(inode.mode if requested.mode is None else requested.mode, requested.owner or inode.owner)
     if lookup.inode is not None:

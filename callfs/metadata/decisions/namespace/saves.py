@@ -26,13 +26,7 @@ from callfs.metadata.decisions.effects import ChangeInode, Effect
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.retention import is_superseded
 from callfs.metadata.decisions.history.tracking import as_backup, join_document
-from callfs.metadata.decisions.namespace.readers import (
-    Predecessor,
-    Readers,
-    Relation,
-    closes_new_entry,
-    decide_readers,
-)
+from callfs.metadata.decisions.namespace.readers import Predecessor, Readers, Relation, decide_readers
 from callfs.metadata.decisions.namespace.succession import Succession, moved_links, succeed, with_readers
 from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
@@ -151,7 +145,7 @@ def fill_vacancy(
         relation, effects = _relation(facts, principal.user, ancestors[-1].id, arrival, vacated)
     is_pending = may_inherit and vacated.is_aside and relation is Relation.NAMESAKE
     predecessor = Predecessor(vacated.mode, vacancy.owner, relation, is_moved and may_inherit and vacated.is_backup)
-    is_secret = closes_new_entry(arrival.intent, ancestors) or (is_moved and is_private(file.mode))
+    is_secret = arrival.intent is Intent.PRIVATE or (is_moved and is_private(file.mode))
     if is_secret and relation is not Relation.SAVE and file.owner != vacancy.owner:
         predecessor = Predecessor(vacated.mode, file.owner, Relation.NAMESAKE)  # the old owner must not read it
     readers = decide_readers(principal, ancestors, path, arrival.intent, source, predecessor)
