@@ -34,6 +34,10 @@ def follows_local_modes(office, directory):
     return has_policy and directory.area is office.share and not directory.private_to
 
 
+def is_published_by_policy(office, file):
+    return follows_local_modes(office, file.parent) and _key(file).startswith(office.published.prefix)
+
+
 def _key(entry):
     return "/".join(each.name for each in entry.chain[1:])
 

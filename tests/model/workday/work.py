@@ -11,7 +11,7 @@ import shutil
 from tests.model.workday import checks
 from tests.model.workday.office import ESTABLISHED_SECONDS, NotPossible
 from tests.model.workday.oracle import Content, Entry
-from tests.model.workday.publishing import follows_local_modes
+from tests.model.workday.publishing import follows_local_modes, is_published_by_policy
 from tests.support.caller import write_file
 from tests.support.copies import finished
 
@@ -96,8 +96,10 @@ def sync_down_and_up(office):
     (local / new.name).chmod(0o644)
     office.cli(user, "sync", local, f":{directory.path}")
     shutil.rmtree(local)
-    # The download of a share is closed.
-    return {new: frozenset({user}) if follows_local_modes(office, directory) else oracle.readers(directory)}
+    # The download of a share is closed, so its new files are kept from visitors. Others beside them may be too.
+    if is_published_by_policy(office, new):
+        return {new: frozenset({user})}
+    return {new: None if follows_local_modes(office, directory) else oracle.readers(directory)}
 
 
 def _copy_on_a_mount(session, source, destination):
