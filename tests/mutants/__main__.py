@@ -55,6 +55,8 @@ def workers(root: Path, trees: dict[str, ast.Module], mutants: list[Mutant], cou
         copy = Path(top) / "repository"
         os.chmod(top, 0o755)  # some tests run commands as another user
         shutil.copytree(root, copy, symlinks=True, ignore=shutil.ignore_patterns(".*", "dist", "_build"))
+        for file in root.glob(".python-version"):
+            shutil.copy(file, copy)
         instrument(trees, mutants, copy)
         yield [stack.enter_context(closing(Worker(copy, number, PYTEST_OPTIONS))) for number in range(count)]
 
