@@ -211,6 +211,7 @@ def test_a_removed_name_returns_only_on_request(node, admin):
 def test_a_change_of_role_never_leaves_a_user_unrestricted_by_accident(admin):
     admin.add_user("pia")
     assert admin.set_user("pia", admin=True).is_admin
+    assert not admin.set_user("pia", display_name="Pia").is_restricted
     assert admin.set_user("pia", admin=False).is_restricted
     admin.set_user("pia", admin=True)
     assert not admin.set_user("pia", admin=False, restricted=False).is_restricted

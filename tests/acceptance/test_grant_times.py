@@ -12,6 +12,7 @@ from tests.acceptance.conftest import WORKERS, DaemonShare
 from tests.acceptance.test_permission_levels import call
 from tests.support.daemon import callfs
 from tests.support.s3_api import refused, s3_client, s3_settings
+from tests.support.waiting import eventually
 
 
 @pytest.fixture(scope="module")
@@ -254,6 +255,31 @@ def test_a_manager_finds_links_among_many_others(office):
         (office.folder, False),
         (elsewhere, True),
     ]
+
+
+def test_an_unrestricted_owner_finds_links_among_many_others(office):
+    office.admin.set_user(office.names.owner, restricted=False)
+    office.owner.mkdir(owned := f"/{office.names.owner}")
+    office.grant("write", path=owned)
+    office.guest.write(elsewhere := f"/home/{office.names.guest}/file", b"x")
+    for _ in range(40):
+        office.guest.share(elsewhere, seconds=60)
+    office.guest.share(owned)
+    assert [each.path for each in office.owner.links()] == [owned]
+
+
+def test_a_manager_of_the_root_sees_a_link_to_it(office):
+    office.grant("manage", path="/")
+    office.admin.share("/")
+    (link,) = (each for each in office.guest.links() if each.path == "/" and not each.is_own)
+    office.guest.unshare(link.id)
+    office.grant(None, path="/")
+
+
+def test_the_links_of_an_expired_key_are_not_listed(node, office):
+    with Client(node.origin, office.owner.create_key(level="manage", expiry_seconds=3).key) as brief:
+        brief.share(office.folder)
+    eventually(lambda: office.owner.links() == [])
 
 
 def test_the_steps_for_a_leaked_key(node, office):
