@@ -300,6 +300,8 @@ class Principal(msgspec.Struct, frozen=True, omit_defaults=True):
     :param token: the further limits of a token that the key has signed. Decisions read only its ``sub``.
     :param via: set if a link's visitor or the server acts with the user's permissions. Only the history uses it.
     :param is_undoing: whether a limited rollback acts. A later one looks through its changes.
+    :param takes_over: whether a saved or restored file gets the owner of its new content. No request has this; see
+        :mod:`callfs.migrations.raft.sharing`.
     """
 
     user: str
@@ -315,6 +317,7 @@ class Principal(msgspec.Struct, frozen=True, omit_defaults=True):
     via: Literal["link", "job"] | None = None
     is_undoing: bool = False
     joined_at: tuple[tuple[str, int], ...] = ()
+    takes_over: bool = False
 
     @property
     def is_limited(self) -> bool:

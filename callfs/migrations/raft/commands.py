@@ -14,15 +14,13 @@ from callfs.cluster.command_envelope import Request, encode_request
 from callfs.cluster.log.file import StoredLog
 from callfs.errors import (
     CallFSError,
-    Conflict,
     ContentMoved,
     FileAlreadyExists,
     FileNotFound,
-    PermissionDenied,
     PreconditionFailed,
 )
 from callfs.formats import is_current
-from callfs.metadata.commands import Command, Move, Restore, SettleClaim
+from callfs.metadata.commands import Command, SettleClaim
 from callfs.metadata.decisions.tree.quotas import NEEDED_ACCOUNTS
 from callfs.metadata.raft.execute import METADATA
 from callfs.migrations.exports import QueuedTask
@@ -124,13 +122,9 @@ def current_entries(stored: StoredLog) -> Sequence[Entry]:
     return entries if is_current(stored.format) else [convert(each).entry for each in entries]
 
 
-def may_have_been_accepted(version: int, command: Command[Any], error: CallFSError) -> bool:
+def may_have_been_accepted(version: int, error: CallFSError) -> bool:
     """Return whether a command that is refused today may have succeeded in its own release, on the same tree."""
     if isinstance(error, FileNotFound):
         return version < _MODES
-    if isinstance(command, Restore) and type(error) in (Conflict, PermissionDenied):
-        return True  # the policy ``modes`` let a user replace a shared file with a version that they cannot read
-    if isinstance(command, Move) and command.attributes.mode is not None and isinstance(error, PermissionDenied):
-        return True  # under that policy, a file could have another owner
     follows_from_tree = isinstance(error, ContentMoved | FileAlreadyExists | PreconditionFailed)
     return version < _TODAYS_RULES and not follows_from_tree and NEEDED_ACCOUNTS not in error.details

@@ -4,15 +4,17 @@ Converts the commands of an old log whose result depended on the *sharing policy
 Up to format 7, that policy was ``explicit`` or ``modes``, which was the default. Each command is rewritten so that
 today's rules give the readers that its own release gave. That depends on the tree, so it happens just before the
 command is applied.
+
+Under ``modes``, a save or a restore gave a document the owner of its new content, who could then close it. No
+command can express that, so its principal is marked with ``takes_over``.
 """
 
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import Any
 
 from msgspec.structs import replace
 
 from callfs.errors import CallFSError, PermissionDenied
-from callfs.metadata.backup_names import is_backup_of
 from callfs.metadata.commands import (
     Command,
     CreateDirectory,
@@ -23,7 +25,6 @@ from callfs.metadata.commands import (
     Restore,
     SetDirectory,
 )
-from callfs.metadata.decisions.effects import Effect
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.metadata.decisions.namespace.members import shares_as_owner
@@ -32,9 +33,8 @@ from callfs.metadata.decisions.namespace.replacing import succession_of_move
 from callfs.metadata.decisions.tree.charges import charge_mover
 from callfs.metadata.decisions.tree.lookup import resolve_path
 from callfs.metadata.system_attributes import SHARING
-from callfs.migrations.raft.owners import Owner, earlier_deletion, owners_after_save, owners_around_restore
 from callfs.model import Inode, Level
-from callfs.permissions import Access, owns
+from callfs.permissions import Access
 from callfs.sharing import Intent, closed, is_private
 
 _CLOSED_SOURCES = (Intent.LOCAL, Intent.SOURCE)
@@ -44,22 +44,21 @@ def depends_on_policy(command: Command[Any]) -> bool:
     """Return whether :meth:`SharingPolicies.convert` must see a command."""
     if isinstance(command, CreateFile | PutFile | CreateDirectory) and command.readers in _CLOSED_SOURCES:
         return True
-    return _saved_path(command) is not None or isinstance(command, Move | Restore | SetAccess | SetDirectory)
+    return _succession_path(command) is not None or isinstance(command, SetAccess | SetDirectory)
 
 
-def _saved_path(command: Command[Any]) -> str | None:
-    """Return the path at which a command may be a step of an editor's save."""
-    if isinstance(command, CreateFile | PutFile | Move) and command.save_began is not None:
-        return command.destination if isinstance(command, Move) else command.path
-    return command.path if isinstance(command, Remove) and command.is_save is True else None
-
-
-class Equivalent(NamedTuple):
-    """A command under today's rules, the effects that precede it, and the owners to set after it."""
-
-    command: Command[Any]
-    before: Sequence[Effect] = ()
-    after: Sequence[Owner] = ()
+def _succession_path(command: Command[Any]) -> str | None:
+    """Return the path at which a command may make one file the successor of another."""
+    match command:
+        case CreateFile() | PutFile() if command.save_began is not None:
+            return command.path
+        case Remove() if command.is_save is True:
+            return command.path
+        case Move():
+            return command.destination
+        case Restore():
+            return command.destination or command.path
+    return None
 
 
 class SharingPolicies:
@@ -69,27 +68,15 @@ class SharingPolicies:
         self._changed: dict[str, str] = {}
         """The policies that the log has set, by inode ID. An empty one is inherited."""
 
-    def convert(self, command: Command[Any], new_policy: str | None, facts: Facts) -> Equivalent:
+    def convert(self, command: Command[Any], new_policy: str | None, facts: Facts) -> Command[Any]:
         """
         Return the equivalent of the next command.
 
         :param new_policy: the policy that the command sets, if any.
         """
-        if isinstance(command, Restore):
-            is_explicit = self._is_explicit(facts.chain(command.destination or command.path))
-            return (
-                Equivalent(command) if is_explicit else Equivalent(command, *owners_around_restore(command, facts))
-            )
-        command = self._rewrite(command, new_policy, facts)
-        if (path := _saved_path(command)) is None or self._is_explicit(facts.chain(path)):
-            return Equivalent(command)
-        if isinstance(command, CreateFile | PutFile) and (
-            vacancy := earlier_deletion(command.principal.user, path, command.at, facts)
-        ):
-            return Equivalent(command, before=[vacancy.delete()])  # it inherited nothing
-        return Equivalent(command, after=owners_after_save(command, facts))
-
-    def _rewrite(self, command: Command[Any], new_policy: str | None, facts: Facts) -> Command[Any]:
+        if (path := _succession_path(command)) is not None and not self._is_explicit(facts.chain(path)):
+            assert isinstance(command, CreateFile | PutFile | Remove | Move | Restore)
+            command = replace(command, principal=replace(command.principal, takes_over=True))
         match command:
             case CreateFile() | PutFile() | CreateDirectory() if command.readers in _CLOSED_SOURCES:
                 return replace(command, readers=self._intent(command, facts.chain(command.path)))
@@ -128,38 +115,33 @@ class SharingPolicies:
         if command.readers in _CLOSED_SOURCES and not self._is_explicit(ancestors):
             command = replace(command, readers=Intent.PRIVATE)
         is_manager_needed = not self._is_explicit(source) and _lacks_only_manage(command, facts)
-        if not self._is_explicit(ancestors):
-            if exists and command.readers is not None and command.save_began is None:
-                command, closes = _without_inheritance(command, source[-1], destination[-1])
-                is_manager_needed |= closes and _is_permitted(command, facts)
-            elif exists and _saves_foreign_file(command, source[-1], destination[-1]):
-                command = replace(command, readers=None, save_began=None, succeeds=destination[-1].id)
+        if (
+            exists
+            and not self._is_explicit(ancestors)
+            and command.readers is not None
+            and command.save_began is None
+        ):
+            command, closes = _without_inheritance(command, source[-1], destination)
+            is_manager_needed |= closes and _is_permitted(command, facts)
         if is_manager_needed and _fits(command, source, ancestors, facts):
             return replace(command, principal=replace(command.principal, is_admin=True))
         return command
 
 
-def _without_inheritance(command: Move, source: Inode, replaced: Inode) -> tuple[Move, bool]:
+def _without_inheritance(command: Move, source: Inode, destination: Sequence[Inode]) -> tuple[Move, bool]:
     """Return a move that passes on privacy but no links, and whether it closes its source unasked."""
-    mode = command.attributes.mode
-    inherits_privacy = mode is None and is_private(replaced.mode) and not replaced.is_directory
+    mode, replaced = command.attributes.mode, destination[-1]
+    may_write = Access.along(command.principal, destination).level_at(replaced.path) >= Level.WRITE
+    could_overwrite = may_write and not (source.is_directory or replaced.is_directory)
+    inherits_privacy = mode is None and is_private(replaced.mode) and could_overwrite
     if (inherits_privacy or command.readers is Intent.PRIVATE) and not is_private(mode or source.mode):
         mode = closed(mode or source.mode)
     owner = command.attributes.owner
     passes_owner = inherits_privacy and command.readers is Intent.KEEP and not is_private(source.mode)
-    if passes_owner and owner is None and owns(command.principal, replaced.owner):
+    if passes_owner and owner is None:
         owner = replaced.owner
     changed = replace(command, readers=None, attributes=replace(command.attributes, mode=mode, owner=owner))
     return changed, mode != command.attributes.mode and command.readers is Intent.KEEP
-
-
-def _saves_foreign_file(command: Move, source: Inode, replaced: Inode) -> bool:
-    """Return whether a drive moves another user's shared file over another, which then became its version."""
-    if command.save_began is None or command.readers is not Intent.KEEP or command.principal.is_admin:
-        return False
-    if is_private(source.mode) or is_private(replaced.mode) or is_backup_of(command.destination, command.source):
-        return False
-    return source.owner not in (command.principal.user, replaced.owner)
 
 
 def _lacks_only_manage(command: Move, facts: Facts) -> bool:

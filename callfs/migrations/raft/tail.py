@@ -14,7 +14,6 @@ from callfs.cluster.interfaces import Outcome, SnapshotMeta, StateUnusable, Step
 from callfs.errors import CallFSError, LinkNotFound
 from callfs.ids import TokenBytes, new_inode_id
 from callfs.metadata.commands import Command, CreateDirectory, CreateFile, PutFile, WriteRecords
-from callfs.metadata.decisions.effects import Effect
 from callfs.metadata.raft.codec import UnknownCommand, decode_command, decode_outcome, encode_command
 from callfs.metadata.raft.execute import METADATA, StatePart
 from callfs.metadata.raft.writer import StateWriter
@@ -23,7 +22,6 @@ from callfs.metadata.sqlite.database_file import DatabaseFile
 from callfs.metadata.sqlite.queries import named_blobs
 from callfs.metadata.sqlite.transaction import Transaction
 from callfs.migrations.raft.commands import Converted, convert, may_have_been_accepted
-from callfs.migrations.raft.owners import set_owner
 from callfs.migrations.raft.sharing import SharingPolicies, depends_on_policy
 from callfs.migrations.stores.replication_queue import commands_for
 from callfs.migrations.stores.superseded_keys import key_changes
@@ -101,26 +99,12 @@ def _apply(
     for each, step in zip(converted, steps, strict=True):
         if step.request is not None and (command := _command_of(step)) is not None and depends_on_policy(command):
             yield from zip(batch, writer.apply(batch) if batch else (), strict=True)
-            equivalent = policies.convert(command, each.sharing, Transaction(connection).facts)
-            data = METADATA + encode_command(equivalent.command)
+            command = policies.convert(command, each.sharing, Transaction(connection).facts)
+            data = METADATA + encode_command(command)
             batch = [replace(step, request=replace(step.request, command=data))]
-            _write(connection, equivalent.before)
-            if equivalent.after:
-                yield from zip(batch, writer.apply(batch), strict=True)
-                for owner in equivalent.after:
-                    _write(connection, set_owner(owner, Transaction(connection).facts))
-                batch = []
         else:
             batch.append(step)
     yield from zip(batch, writer.apply(batch) if batch else (), strict=True)
-
-
-def _write(connection: sqlite3.Connection, effects: Sequence[Effect]) -> None:
-    connection.execute("BEGIN IMMEDIATE")
-    transaction = Transaction(connection)
-    transaction.write(effects)
-    transaction.flush()
-    connection.execute("COMMIT")
 
 
 def _command_of(step: Step) -> Command[Any] | None:
@@ -157,7 +141,7 @@ def _new_refusals(results: Sequence[_Result]) -> list[_Refusal]:
         if command is None or error is None or not hasattr(command, "principal"):
             continue
         # After the first such refusal, the tree differs from the one that the old version had.
-        if refusals or may_have_been_accepted(converted.version, command, error):
+        if refusals or may_have_been_accepted(converted.version, error):
             refusals.append((converted.entry.index, command, error))
     return refusals
 

@@ -22,7 +22,7 @@ from callfs.metadata.raft.codec import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "e17fdd36d3fba3ccbee80d8b52e4512e4b3c31f42c2e272f8e3044742ef57be1"
+WIRE_FORMAT = "dc3d4d1f87e430b594928ea766c332b945afdef1c390893a5a6cd3f88fe500cf"
 """
 Of all kinds and their fields. A change needs a new format, and perhaps a conversion in
 ``callfs/migrations/raft/commands.py``; see "Change the format" in ``docs/extending.rst``. Then update this digest.

@@ -275,12 +275,12 @@ def test_only_an_administrator_has_changed_a_sharing_policy(applied, make):
     assert is_private(queries.get(connection, "/team/doc").mode)
 
 
-def test_a_move_over_a_private_file_does_not_give_it_to_that_files_owner(applied, make):
+def test_a_move_inherits_nothing_from_a_file_that_its_user_cannot_write(applied, make):
     manager = SetAccess(at=make.tick(), principal=ADMIN, path="/team", grants={"user:bob": Level.MANAGE})
     files = make.put("/team/doc", "alice", mode=0o600), make.put("/team/new", "bob")
     move = make.move("/team/new", "/team/doc", "bob", overwrite=True, readers=Intent.KEEP)
     file = queries.get(applied(FORMAT_7, *share(make), manager, *files, move), "/team/doc")
-    assert (file.id, file.owner, is_private(file.mode)) == (files[1].inode_id, "bob", True)
+    assert (file.id, file.owner, is_private(file.mode)) == (files[1].inode_id, "bob", False)
 
 
 @pytest.mark.parametrize("owner", ["dora", "bob"])
@@ -293,18 +293,20 @@ def test_a_drives_move_over_a_file_makes_that_a_version(applied, make, owner):
     assert retained_of(indexed_items(connection)[files[0].inode_id]).kind is Kind.OVERWRITTEN
 
 
-def test_a_lent_owner_permits_no_restore(applied, make):
-    keeping = SetDirectory(at=make.tick(), principal=ADMIN, path="/", history=HistoryPolicy(3600, overwrites=True))
-    own = (
-        make.make_directory("/team", principal=ADMIN),
-        make.put("/team/doc", "alice"),
-        make.put("/team/doc", "alice"),
-    )
-    saved = list(save_by_rename(make, ADMIN))
-    given = make.change("/team/doc", ADMIN, owner="bob")
-    restore = restoring(make, Principal("alice"), own[-1].inode_id, own[-1].at)
-    file = queries.get(applied(FORMAT_7, keeping, *own, *saved, given, restore), "/team/doc")
-    assert (file.id, file.owner) == (saved[0].inode_id, "bob")
+def test_a_private_save_keeps_the_versions_of_a_colleagues_file(applied, make):
+    files = make.put("/team/doc", "alice"), make.put("/team/new", "bob", mode=0o600)
+    move = make.move("/team/new", "/team/doc", "bob", overwrite=True, readers=Intent.KEEP)
+    connection = applied(FORMAT_7, *share_with_history(make), *files, replace(move, save_began=move.at))
+    assert retained_of(indexed_items(connection)[files[0].inode_id]).kind is Kind.OVERWRITTEN
+
+
+def test_a_manager_has_restored_a_private_file_over_a_shared_one(applied, make):
+    manager = SetAccess(at=make.tick(), principal=ADMIN, path="/team", grants={"user:bob": Level.MANAGE})
+    private, deleted = make.put("/team/doc", "alice", mode=0o600), make.remove("/team/doc", "alice")
+    shared = make.put("/team/doc", "bob")
+    restore = restoring(make, BOB, private.inode_id, deleted.at)
+    connection = applied(FORMAT_7, *share_with_history(make), manager, private, deleted, shared, restore)
+    assert queries.get(connection, "/team/doc").id == private.inode_id
 
 
 def test_the_content_of_a_refused_write_is_kept_for_administrators(applied, make):

@@ -90,7 +90,7 @@ def _overwritten(principal: Principal, path: str, file: Predecessor, must_close:
 
 def _inherited(principal: Principal, source: Readers, predecessor: Predecessor) -> Readers:
     is_save = predecessor.relation is Relation.SAVE
-    is_same_document = is_save or predecessor.relation is Relation.UPLOAD
+    is_same_document = is_save or (predecessor.relation is Relation.UPLOAD and not principal.takes_over)
     is_narrower = is_private(source.mode) and not (
         is_private(predecessor.mode) and source.owner in (principal.user, predecessor.owner)
     )
@@ -105,11 +105,11 @@ def _inherited(principal: Principal, source: Readers, predecessor: Predecessor) 
         passes_owner = is_same_document
     else:
         # A writer must not give another user's file a new owner, who could move it out and destroy it.
-        passes_owner = is_same_document and source.owner == principal.user
+        passes_owner = is_same_document and source.owner == principal.user and not principal.takes_over
     if passes_owner and not is_narrower:  # a new owner could read the private source
         owner = predecessor.owner
     # An owner can hide a file with its versions, so those of another owner stay in the trash.
-    keeps_versions = owner == predecessor.owner
+    keeps_versions = owner == predecessor.owner or principal.takes_over
     return Readers(mode, owner, is_save and not is_narrower, is_same_document and keeps_versions)
 
 

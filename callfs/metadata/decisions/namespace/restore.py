@@ -122,7 +122,7 @@ def restore(command: Restore, facts: Facts) -> Decision:
         # Replaced content is retained even if the policy has since been turned off.
         min_keep=max(1, (retained.expires_at - retained.at) // SECOND),
     )
-    if lookup.inode is not None:
+    if lookup.inode is not None and not command.principal.takes_over:
         check_stays_shared(command.principal, inode, lookup.chain)
     file = None if lookup.inode is None else file_to_succeed(access, retained, lookup.access)
     if lookup.inode is not None and _completes_upload(access, lookup.access):
@@ -133,7 +133,8 @@ def restore(command: Restore, facts: Facts) -> Decision:
     if file is not None and file.id != retained.file_id:
         # One inode must not get the content of another that existed at the same time. A rollback needs both.
         move = replace(move, succeeds=file.id)
-        inode = with_owner_of_document(inode, lookup.chain)
+        if not command.principal.takes_over:
+            inode = with_owner_of_document(inode, lookup.chain)
     elif file is not None:
         check_locks(facts, lookup.chain, destination, command.at, command.principal, NO_PRECONDITIONS)
         check_move_fits(move, inode, file, hidden[:-1], lookup.ancestors)
