@@ -3,7 +3,7 @@
 import os
 import shutil
 import time
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 
 import pytest
 
@@ -26,6 +26,11 @@ CODED = {f"/coded/{number}": os.urandom(100_001) for number in range(3)}
 PLAIN = {f"/plain/{number}": os.urandom(5000) for number in range(3)}
 
 
+def sees_all_nodes(node):
+    with closing(node.client("carol")) as admin:
+        return [each["state"] for each in admin.request("GET", "/v1/nodes").json()["nodes"]] == ["up"] * 3
+
+
 class Site:
     """Three nodes with files, whose metadata store can be replaced by an empty one."""
 
@@ -36,6 +41,8 @@ class Site:
         stack.callback(self.cluster.close)
         self.nodes = self.cluster.nodes
         self.cluster.start()
+        # A node that was ready first suspects the others until its next probe, and would keep their shards.
+        eventually(lambda: all(map(sees_all_nodes, self.nodes)), what="all nodes to see each other")
         for node, coded, plain in zip(self.nodes, CODED, PLAIN, strict=True):
             assert node.client().put(coded, CODED[coded], "erasure=true").status == 201
             node.client().stored(plain, PLAIN[plain])
