@@ -349,6 +349,11 @@ class InsufficientStorage(CallFSError):
 
 EMPTYING_DESTROYS = "which destroys the deleted files and old versions there for good"
 """The clause that follows any advice to empty the trash."""
+FREEING_HISTORY = (
+    f"restore what is needed and then run 'callfs trash empty PATH', {EMPTYING_DESTROYS}. After "
+    "'callfs policy set PATH --purgeable', writes purge them as needed, unless limits.protect_history_for is set"
+)
+"""The ways to get the space of the history that does not give way."""
 
 
 class HistoryProtected(InsufficientStorage):
@@ -358,8 +363,8 @@ class HistoryProtected(InsufficientStorage):
     def of(cls, full: str) -> HistoryProtected:
         """Return the error for a full disk or store."""
         return cls(
-            f"{full} is full, and recently deleted and overwritten files are protected; ask an administrator to "
-            f"add space, or restore what you need and then run 'callfs trash empty PATH', {EMPTYING_DESTROYS}",
+            f"{full} is full, and deleted and overwritten files are protected until they expire; ask an "
+            f"administrator to add space, or {FREEING_HISTORY}",
             history_protected=True,
         )
 

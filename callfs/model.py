@@ -300,6 +300,8 @@ class Principal(msgspec.Struct, frozen=True, omit_defaults=True):
     :param token: the further limits of a token that the key has signed. Decisions read only its ``sub``.
     :param via: set if a link's visitor or the server acts with the user's permissions. Only the history uses it.
     :param is_undoing: whether a limited rollback acts. A later one looks through its changes.
+    :param is_application: whether the request came through S3, or with a token, a signing key or a key in
+        ``auth.api_keys``. Only the history uses it.
     :param takes_over: whether a saved or restored file gets the owner of its new content. No request has this; see
         :mod:`callfs.migrations.raft.sharing`.
     """
@@ -318,6 +320,7 @@ class Principal(msgspec.Struct, frozen=True, omit_defaults=True):
     is_undoing: bool = False
     joined_at: tuple[tuple[str, int], ...] = ()
     takes_over: bool = False
+    is_application: bool = False
 
     @property
     def is_limited(self) -> bool:

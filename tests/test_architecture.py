@@ -56,7 +56,7 @@ MIGRATIONS = {
     "config": ("config",),
     "metadata": ("exports", "postgres", "raft", "redis", "sqlite", "stores"),
     "storage": ("findings",),
-    "jobs": ("links", "notifications"),
+    "jobs": ("actors", "history", "links", "notifications"),
     "offline": ("backups",),
     "cli": ("sync_state",),
     "client": ("logins",),

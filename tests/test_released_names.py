@@ -36,7 +36,6 @@ WITHDRAWN = {"sftp_readers_changed"}
 CHANGED_DEFAULTS = {
     "server.max_upload_bytes",
     "backend.inline_max_size",
-    "metadata_store.initial_keep",
     "erasure.scrub_interval",
 }
 

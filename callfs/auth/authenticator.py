@@ -379,7 +379,7 @@ class Authenticator:
         signing = self._keys.signing
         if secrets := signing.of_user(access_key):
             principal = self._users.cached_principal(access_key) or await self._users.resolve(access_key)
-            return None if principal is None else (principal, secrets)
+            return None if principal is None else (replace(principal, is_application=True), secrets)
         key_id = stored_key_id(access_key)
         if key_id is None:
             return None
@@ -392,7 +392,7 @@ class Authenticator:
         """Return the result of :meth:`find_signer`, or ``None`` if that needs the store."""
         if secrets := self._keys.signing.of_user(access_key):
             principal = self._users.cached_principal(access_key)
-            return None if principal is None else (principal, secrets)
+            return None if principal is None else (replace(principal, is_application=True), secrets)
         key_id = stored_key_id(access_key)
         return None if key_id is None else self._with_secrets(key_id, self._users.cached_credential(key_id))
 

@@ -99,7 +99,6 @@ def doctor() -> None:
     )
     show(check_conversion(loaded.path))
     show(check_machine(config, running_pid(config)))
-    show(check_history_protection(config))
     show(check_host_keys(config))
 
     async def job(store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
@@ -141,15 +140,6 @@ def doctor() -> None:
             raise CommandFailed(count_text(len(problems), "finding"))
 
     run_with_store("doctor", job, read_only=True)
-
-
-def check_history_protection(config: Config) -> list[Finding]:
-    """Recommend ``limits.protect_history_for`` to a node that has only the setting that every setup writes."""
-    if not config.limits.protect_fresh_history or config.limits.protect_history_for is not None:
-        return []
-    text = "a device that overwrites many files can fill the disk or a quota, which purges the originals"
-    step = "to refuse its writes instead, set limits.protect_history_for to 7d and reload; 0 ends this note"
-    return [Finding(Code.HISTORY_UNPROTECTED, about(Kind.HISTORY), text, step, is_advisory=True)]
 
 
 def check_host_keys(config: Config) -> list[Finding]:

@@ -26,7 +26,7 @@ FIELDS = ("survive", "min_survive", "shards", "shards_from", "s3_after")
 QUOTA_FIELDS = {"quota": "bytes", "quota_files": "files"}
 """The names of a quota's limits on the command line and in the API."""
 CHILD_QUOTA_FIELDS = {"child_quota": "bytes", "child_quota_files": "files"}
-HISTORY_FIELDS = ("keep", "overwrites", "firm")
+HISTORY_FIELDS = ("keep", "overwrites", "purgeable", "firm")
 OTHERS_MAY_CREATE, MAY_PUBLISH, SHARING = "others_may_create", "may_publish", "sharing"
 ACCESS_FIELDS = (OTHERS_MAY_CREATE, MAY_PUBLISH, SHARING)
 PREVIEW_SECONDS = 5.0
@@ -50,8 +50,8 @@ def policy() -> None:
     """
     Show or set a directory's retention and quota, who may create entries in it, and how its files are stored.
 
-    Changing keep, overwrites or others-may-create needs the level manage. If the parent has a child quota, changing
-    the quota needs manage on the parent. Only administrators can change the rest.
+    Changing keep, overwrites, purgeable or others-may-create needs the level manage. If the parent has a child
+    quota, changing the quota needs manage on the parent. Only administrators can change the rest.
 
     The commands act on the server from `callfs login`, or on the node whose configuration is found, which needs no
     API key. If both exist and are different stores, choose one with --server or -c.
@@ -81,6 +81,11 @@ def show(path: str, server: str, as_json: bool) -> None:
     help="Keep deleted entries in the trash for this long, such as 30d.",
 )
 @click.option("--overwrites/--no-overwrites", default=None, help="Also keep the old content of overwritten files.")
+@click.option(
+    "--purgeable/--no-purgeable",
+    default=None,
+    help="Let a full disk or quota purge everybody's history early, not only that of applications.",
+)
 @click.option(
     "--firm/--no-firm",
     default=None,
@@ -120,6 +125,7 @@ def set_command(
     path: str,
     keep: int | None,
     overwrites: bool | None,
+    purgeable: bool | None,
     firm: bool | None,
     survive: int | None,
     min_survive: int | None,
@@ -145,7 +151,8 @@ def set_command(
     reduction takes effect only after the old keep has passed.
 
     A child quota gives each subdirectory the limits that it does not set itself. The history of each must also fit
-    into its quota: the oldest part of the rest is purged within minutes, unless it is protected.
+    into its quota: the oldest part of the rest is purged within minutes. A new or lower limit purges nothing for
+    a day.
 
     --survive is 0 to 7, and 1 in a new store. --min-survive defaults to 1, and never exceeds --survive. With Z
     zones, including those that are down, they are limited to Z - 1 and Z - 2, so that writes continue while a zone
@@ -159,7 +166,7 @@ def set_command(
         limits = _Limits(parse_quota(quota, quota_files), parse_quota(child_quota, child_quota_files))
         given = {OTHERS_MAY_CREATE: others_may_create, MAY_PUBLISH: may_publish, SHARING: sharing}
         access = {name: value for name, value in given.items() if value is not None}
-        retention = zip(HISTORY_FIELDS, (keep, overwrites, firm), strict=True)
+        retention = zip(HISTORY_FIELDS, (keep, overwrites, purgeable, firm), strict=True)
         history = {name: value for name, value in retention if value is not None}
         if not (fields or any(limits) or access or history):
             raise UsageFailure("specify at least one field, such as --keep 30d, --survive 1 or --quota 10GiB")
@@ -177,8 +184,9 @@ def unset(path: str, fields: tuple[str, ...], unset_all: bool, dry_run: bool, se
     """
     Unset fields of a directory's policy, so that it inherits them.
 
-    The fields are keep, overwrites, firm, survive, min-survive, shards, shards-from, s3-after, quota, quota-files,
-    child-quota, child-quota-files, others-may-create and may-publish.
+    The fields are keep, overwrites, purgeable, firm, survive, min-survive, shards, shards-from, s3-after, quota,
+    quota-files, child-quota, child-quota-files, others-may-create and may-publish. The history of / returns to its
+    defaults.
 
     Existing files keep their replicas and shards, unless an ancestor sets another value. Content in S3 stays
     there until you run `callfs policy recall`.
@@ -252,7 +260,7 @@ def _change(
     if access and dry_run:
         raise UsageFailure(f"{min(access).replace('_', '-')} needs no space, and cannot be part of a dry run")
     if history and dry_run:
-        raise UsageFailure("keep, overwrites and firm apply only to later changes, and cannot be part of a dry run")
+        raise UsageFailure("the history policy needs no space now, and cannot be part of a dry run")
     # Only a change of the storage policy has a cost to estimate.
     preview = None
     if fields or dry_run:

@@ -34,7 +34,8 @@ class Policy:
     :ivar effective_quotas: the limits of the directory and of the ancestors that you may read, by path.
     :ivar others_may_create: whether users without a grant may create entries.
     :ivar others_may_create_source: the directory that this value comes from, or ``None`` for the default.
-    :ivar history: the fields of the history policy that the directory sets: ``keep``, ``overwrites`` and ``firm``.
+    :ivar history: the fields of the history policy that the directory sets: ``keep``, ``overwrites``,
+        ``purgeable`` and ``firm``.
     :ivar effective_history: the value in effect for each, and ``history_sources`` the directory that it comes from.
     :ivar history_warnings: the fields that have no effect here, and why.
     :ivar quota_warnings: says so if the directory's quota is below its usage.
@@ -121,7 +122,7 @@ class PolicyMethods(BaseClient):
         child_quota: Mapping[str, int | None] | None = None,
     ) -> Policy:
         """
-        Change the policy of a directory. Only administrators can, except for ``keep`` and ``overwrites``.
+        Change the policy of a directory. Only administrators can, except for the ordinary history.
 
         If the parent has a child quota, ``manage`` on the parent is enough to change ``quota``.
 

@@ -54,8 +54,9 @@ class ShareMethods(FileMethods, GrantMethods, PolicyMethods):
     def _keep_versions(self, path: str) -> None:
         inherited = self.policy(path).effective_history
         keep = {} if inherited["keep"] else {"keep": _KEEP_SECONDS}
+        protection = {"purgeable": False} if inherited["purgeable"] else {}
         try:
-            self.set_policy(path, history={"overwrites": True, **keep})
+            self.set_policy(path, history={"overwrites": True, **keep, **protection})
         except PermissionDenied:  # a member can share a private directory, but cannot set its policy
             if keep or not inherited["overwrites"]:
                 raise

@@ -10,7 +10,7 @@ from callfs.config.schema import GROUPS, SECTIONS, VALUE_TYPES, Config
 from callfs.config.sources import ConfigurationError, Origin, Problem, RawValue, type_name
 from callfs.config.types import MapOf
 from callfs.config.unknown_keys import unknown_key
-from callfs.migrations.config import REMOVED, convert_values
+from callfs.migrations.config import REMOVED, convert_values, surviving_values
 
 Sources = dict[str, str]
 
@@ -51,10 +51,11 @@ def assemble(
     :return: the configuration, the sources and the problems. Invalid values are replaced by their defaults. The
         sources list each key that was set, and each map entry as ``key.name``.
     """
-    parsed: dict[str, Any] = {}
+    given = {**in_file, **environment.values}
+    parsed: dict[str, Any] = surviving_values(given)
     sources: Sources = {}
     problems: list[Problem] = []
-    values, _ = convert_values({**in_file, **environment.values})
+    values, _ = convert_values(given)
     for key, kind in VALUE_TYPES.items():
         whole = values.get(key)
         entries = environment.entries.get(key, {})

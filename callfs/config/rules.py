@@ -7,7 +7,7 @@ from itertools import combinations
 from operator import attrgetter
 
 from callfs.config.addresses import addresses_conflict, is_secure_url
-from callfs.config.schema import AUTO, PUBLIC_SUFFIX, BackendConfig, Config, MetadataStoreConfig
+from callfs.config.schema import AUTO, PUBLIC_SUFFIX, BackendConfig, Config
 from callfs.config.secret import MIN_SECRET_LENGTH, Secret
 from callfs.config.sources import Problem
 from callfs.model import INTERNAL_USER, MAX_INLINE_BYTES, MAX_LINK_SECONDS, MAX_SHARDS, ROOT_USER
@@ -241,9 +241,6 @@ def _oidc(config: Config) -> Iterator[Problem]:
 def _link_expiry(config: Config) -> Iterator[Problem]:
     if not 1 <= config.limits.max_link_expiry <= MAX_LINK_SECONDS:
         yield Problem("limits.max_link_expiry", "must be from 1s to 365d")
-    keep = config.metadata_store.initial_keep
-    if keep > config.limits.max_retention and keep != MetadataStoreConfig.initial_keep:
-        yield Problem("metadata_store.initial_keep", "must not exceed limits.max_retention")
 
 
 def _certificates(config: Config) -> Iterator[Problem]:

@@ -257,7 +257,8 @@ class MetadataStoreConfig:
     redis_ca_file: ReadableFile = None
     redis_db: Annotated[int, Integer(0, 65535)] = 0
     redis_key_prefix: Annotated[str, Text(empty=True)] = "callfs:"
-    initial_keep: Retention = 7 * 86400.0
+    # This is no setting; see callfs.migrations.config.
+    default_keep: float = 7 * 86400.0
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -360,7 +361,6 @@ class LimitsConfig:
     download_burst: Annotated[int, Integer(1)] = 5
     max_link_expiry: Seconds = float(MAX_LINK_SECONDS)
     max_retention: Retention = 3653 * 86400.0
-    protect_fresh_history: Flag = False
     protect_history_for: Annotated[float | None, Optional(_RETENTION)] = None
     auth_failures: Annotated[int, Integer(1)] = 10
     max_connections: Annotated[int, Integer(1)] = 10000
@@ -529,9 +529,9 @@ class Config:
         return 4 * KIB if self.raft_metadata else 16 * KIB
 
     @property
-    def initial_keep_seconds(self) -> int:
-        """How long a new store keeps deleted entries. ``limits.max_retention`` also limits the default."""
-        return math.ceil(min(self.metadata_store.initial_keep, self.limits.max_retention))
+    def default_keep_seconds(self) -> int:
+        """The ``keep`` of a root that has none of its own, within ``limits.max_retention``."""
+        return math.ceil(min(self.metadata_store.default_keep, self.limits.max_retention))
 
     def data_paths(self) -> tuple[Path, ...]:
         """Return the local files and directories that hold data."""

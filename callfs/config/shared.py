@@ -13,7 +13,6 @@ _PREFIXES = (
     "backend.inline_max_size",
     "backend.garbage_delay",
     "backend.s3_",
-    "metadata_store.initial_keep",
     "ha.",
     "erasure.",
     "integrity.",

@@ -25,6 +25,7 @@ from callfs.jobs.redundancy.scrubber import Scrubber
 from callfs.jobs.services import BackgroundJobs
 from callfs.jobs.stored_alarms import CorruptionAlarm
 from callfs.jobs.webhooks import Dispatcher
+from callfs.migrations.history import HistoryUpgrade
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -57,6 +58,7 @@ class Jobs:
     notifier: Notifier
     dispatcher: Dispatcher
     early_purge: EarlyPurge
+    history_upgrade: HistoryUpgrade
     cache_keeper: CacheKeeper | None
     cache_tracker: CacheTracker
     eraser: Eraser

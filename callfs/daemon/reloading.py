@@ -33,7 +33,6 @@ def apply_config(node: Node, config: Config) -> None:
     node.queues.timeout_seconds = limits.queue_timeout
     node.filesystem.links.lifetime.max_seconds = int(limits.max_link_expiry)
     node.filesystem.policies.max_keep = int(limits.max_retention)
-    node.filesystem.context.quotas.protects_fresh_history = limits.protect_fresh_history
     node.filesystem.context.quotas.protected_seconds = limits.protect_history_for or 0
     node.limits.generate.replace(limits.link_generate_rate, limits.link_generate_burst)
     node.limits.download.replace(limits.download_rate, limits.download_burst)

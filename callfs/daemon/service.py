@@ -64,6 +64,7 @@ from callfs.jobs.duplicate_id import DuplicateIdWatch
 from callfs.jobs.heartbeat import Heartbeat
 from callfs.jobs.notifications.notifier import startup_problem
 from callfs.jobs.notifications.without_daemon import report_once
+from callfs.metadata.history.policy import root_defaults
 from callfs.metadata.sqlite.store import SqliteStore
 from callfs.metadata.storage.topology import NodeReport
 from callfs.offline.saved_metadata import continue_upgrade, end_upgrade, refuse_while_restoring
@@ -244,6 +245,7 @@ class NodeService(Service):
         if node.cache_keeper is not None:
             self._report_status("checking the read cache")
         await self._retry_until_available(lambda: node.cache_tracker.open(lambda: self._is_stopping))
+        await self._retry_until_available(node.history_upgrade.attempt)
         await node.epoch_start.record()
         await self._retry_until_available(lambda: create_buckets(config, node.filesystem))
         await node.processes.start_workers(node, self._admission.admitted(self._config))
@@ -451,7 +453,7 @@ class NodeService(Service):
             on_displaced=self._fail_running_node,
             has_data_directory=None if node.disk is None else node.disk.presence.check,
             zone=self._config.instance_discovery.zone,
-            initial_keep=self._config.initial_keep_seconds,
+            history=root_defaults(self._config.default_keep_seconds),
             report=report,
             saves_writes=self._config.raft_metadata and self._config.erasure.repair_delay >= ALIVE_SECONDS,
             may_be_behind=lambda: node.clock_watch.may_be_behind,

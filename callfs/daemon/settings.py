@@ -1,5 +1,6 @@
 """Extraction of the file system's settings and the API keys from the configuration."""
 
+from callfs.account_rules import is_numbered
 from callfs.auth.authenticator import INTERNAL, ApiKeys
 from callfs.auth.root_password import RootPassword
 from callfs.config.node_token import node_token
@@ -58,7 +59,10 @@ def scrub_settings(config: Config) -> ScrubSettings:
 def configured_users(config: Config) -> list[Principal]:
     """Return every user who can authenticate."""
     auth = config.auth
-    users = [Principal(user, user == ROOT_USER or user in auth.administrators()) for user in auth.keys_by_user()]
+    users = [
+        Principal(user, user == ROOT_USER or user in auth.administrators(), is_application=is_numbered(user))
+        for user in auth.keys_by_user()
+    ]
     return [*users, INTERNAL] if auth.internal_proxy_secret else users
 
 

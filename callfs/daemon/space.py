@@ -25,7 +25,7 @@ from callfs.jobs.purge.store_purge import StoreSpace, StoreTools
 from callfs.jobs.read_cache import CacheKeeper
 from callfs.metadata.sqlite.disk import MIN_FREE_BYTES
 from callfs.runtime.threads import ThreadRunner
-from callfs.storage.context import QuotaSettings, StorageContext
+from callfs.storage.context import StorageContext
 
 _MARGIN_DIVISOR = 10
 """By default, no margin exceeds a tenth of its volume, or of Redis's ``maxmemory``."""
@@ -157,7 +157,7 @@ def _measure_disk(path: Path, data_directory: Path | None) -> tuple[int, int, bo
 
 
 def build_space_guards(
-    config: Config, reactor: Any, processes: ProcessModel, quotas: QuotaSettings, purge: Callable[[], EarlyPurge]
+    config: Config, reactor: Any, processes: ProcessModel, purge: Callable[[], EarlyPurge]
 ) -> tuple[SpaceRequests, Reclaimer]:
     """
     Build the guards of the store and of the disk, which make a write wait for the early purge if it lacks space.
@@ -168,7 +168,6 @@ def build_space_guards(
         processes.procedure("free_space", lambda request: purge().handle(request)),
         reactor,
         config.server.file_op_timeout,
-        quotas,
     )
     reclaimable = processes.procedure(
         "reclaimable", lambda _: succeed(b"%d %d" % (purge().cached_bytes, purge().reclaimable_bytes))

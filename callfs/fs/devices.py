@@ -51,7 +51,7 @@ class Devices:
     async def of(self, actor: Actor) -> Device:
         """Return the device that made a change."""
         if actor not in self._known:
-            self._known[actor] = await self._read(*actor)
+            self._known[actor] = await self._read(actor.user, actor.credential)
         return self._known[actor]
 
     async def _read(self, user: str, credential: str) -> Device:

@@ -6,9 +6,8 @@ user history. That content forms two *pools*: the *shared* one is from directori
 and the rest is *private*. Each pool has an allowance of twice the quota. The user's files reduce only that of the
 private pool, and never below the quota.
 
-:mod:`callfs.jobs.purge.quota_purge` purges a pool that exceeds its allowance. With ``limits.protect_fresh_history``
-it spares the history of the last day, and writes are refused instead. ``limits.protect_history_for`` does the same
-for its period.
+For a write that would exceed an allowance, :mod:`callfs.jobs.purge.quota_purge` purges the history that gives way.
+If that does not suffice, the write is refused.
 """
 
 from bisect import bisect_left
@@ -17,29 +16,30 @@ from typing import cast
 
 import msgspec
 
-from callfs.errors import EMPTYING_DESTROYS, QuotaExceeded
+from callfs.errors import FREEING_HISTORY, QuotaExceeded
 from callfs.fs.context import FileContext
-from callfs.fs.history_protection import protected_period
 from callfs.fs.usage.multipart import count_uploads_once
 from callfs.fs.usage.reader import Accuracy
 from callfs.fs.usage.records import UserTotals
 from callfs.grants import USER, settings_of
-from callfs.metadata.history.early_purges import FRESH_PERIOD
-from callfs.metadata.history.policy import SECOND, rule_of
+from callfs.metadata.history.giving_way import all_gives_way
+from callfs.metadata.history.policy import rule_of
 from callfs.metadata.quotas import (
+    GRACE_PERIOD,
     MAX_LIMIT,
     NO_QUOTA,
     NOTHING,
     Shortfall,
     Totals,
     charged_user,
+    is_lower,
     limits_of,
     user_account,
 )
 from callfs.metadata.records import DropRecords, RecordKind, SetRecord, key_part
 from callfs.model import Inode, Level, Principal, Quota
 from callfs.permissions import OTHERS_MAY_READ
-from callfs.runtime.quantities import amount_text, count_text, excess_text, text_from_seconds
+from callfs.runtime.quantities import amount_text, excess_text
 from callfs.storage.context import StorageContext
 
 
@@ -47,7 +47,7 @@ class Grace(msgspec.Struct, frozen=True):
     """
     The state of a user whose quota was lowered, until they are within twice the quota.
 
-    :param at: when it was lowered. All of the user's history counts as fresh for a day from then.
+    :param at: when it was lowered. The quota purges nothing for a day from then.
     :param totals: the user's files and history at that time. They raise the allowance.
     """
 
@@ -56,10 +56,15 @@ class Grace(msgspec.Struct, frozen=True):
 
 
 class Exempt(msgspec.Struct, frozen=True):
-    """The parts of a user's ordinary history that do not count if they write to a private or a shared directory."""
+    """
+    The parts of a user's ordinary history that do not count if they write to a private or a shared directory.
+
+    :param is_nearly_full: whether the history that does not give way has almost used up an allowance.
+    """
 
     private: Totals = NOTHING
     shared: Totals = NOTHING
+    is_nearly_full: bool = False
 
 
 GRACES = RecordKind("job/quota-grace", Grace)
@@ -67,22 +72,14 @@ EXEMPTIONS = RecordKind("job/quota-exempt", Exempt)
 """Both are named by the user. The purge maintains the exemptions of the users whose history exceeds their quota."""
 
 
-async def allowance_exceeded(context: StorageContext, shortfall: Shortfall) -> QuotaExceeded:
+def allowance_exceeded(shortfall: Shortfall) -> QuotaExceeded:
     """Return the error for a write that :func:`check_write` has refused."""
-    period = await spared_period(context)
-    days, rest = divmod(period, 86_400 * SECOND)
-    age = text_from_seconds(period / SECOND) if rest else count_text(days, "day").removeprefix("1 ")
-    who = "ask a manager of the shared directory to run" if shortfall.is_shared else "run"
+    who = "a manager of the shared directory" if shortfall.is_shared else "you"
     return QuotaExceeded(
         f"the quota of the user {shortfall.user} would be exceeded: it has no more room for the files that they "
-        f"deleted or overwrote in the last {age}, which are protected; wait, ask an administrator to raise the "
-        f"quota, or restore what you need and then {who} 'callfs trash empty PATH', {EMPTYING_DESTROYS}"
+        "deleted or overwrote, which are protected until they expire; ask an administrator to raise the quota, or "
+        f"{who} can {FREEING_HISTORY}"
     )
-
-
-async def spared_period(context: StorageContext) -> int:
-    """Return the age up to which a quota refuses writes instead of purging history, or 0."""
-    return max(await protected_period(context), FRESH_PERIOD if context.quotas.protects_fresh_history else 0)
 
 
 def allowance(unit: str, limit: int, charged: Totals, grace: Grace | None) -> int:
@@ -106,18 +103,22 @@ def is_shared(user: str, chain: Iterable[Inode]) -> bool:
     return found
 
 
-async def read_grace(context: FileContext, user: str) -> Grace | None:
+async def read_grace(context: StorageContext, user: str) -> Grace | None:
     """Return a user's grace, if they have one."""
     stored = await GRACES.read(context.metadata, key_part(user))
     return None if stored is None else stored.value
+
+
+def is_new(context: StorageContext, grace: Grace | None) -> bool:
+    """Return whether a grace is in its first day."""
+    return grace is not None and context.earliest() < grace.at + GRACE_PERIOD
 
 
 async def grace_writes(
     context: FileContext, user: str, old: Quota | None, new: Quota | None
 ) -> Sequence[SetRecord | DropRecords]:
     """Return the writes that start a grace if a user's quota is being lowered."""
-    before = limits_of(old or NO_QUOTA)
-    if all(unit in before and before[unit] <= limit for unit, limit in limits_of(new or NO_QUOTA).items()):
+    if not is_lower(new or NO_QUOTA, old or NO_QUOTA):
         return ()
     account = user_account(user)
     reading = await context.usage.read(context.metadata, context.clock, context.now(), [account])
@@ -138,7 +139,7 @@ async def check_write(
     is_part: bool = False,
 ) -> int | Shortfall:
     """
-    Return the largest size of a write that needs no purge of protected history, or what ``size`` itself lacks.
+    Return the largest size of a write that needs no purge of history, or what ``size`` itself lacks.
 
     :param totals: the principal's current totals.
     :param path: the path of the file, or an empty string if it is not known yet.
@@ -151,7 +152,7 @@ async def check_write(
         total = totals.total + Totals(files, candidate)
         return all(getattr(total, unit) <= 2 * limit for unit, limit in limits.items())
 
-    if is_within_twice_the_quota(max_size) or not await spared_period(context):
+    if is_within_twice_the_quota(max_size):
         return max_size
     chain = await context.metadata.get_chain(path) if path else ()
     kept, ordinary = totals.charged, totals.ordinary
@@ -163,6 +164,9 @@ async def check_write(
     stored = await EXEMPTIONS.read(context.metadata, key_part(user))
     exempt, in_share = Exempt() if stored is None else stored.value, is_shared(user, chain)
     pool, grace = ordinary + -(exempt.shared if in_share else exempt.private), await read_grace(context, user)
+    directories = [each for each in chain if each.is_directory]
+    if is_new(context, grace) and (principal.is_application or all_gives_way(directories, context.earliest())):
+        return max_size  # such history must not cause a refusal, and the quota may not purge it yet
 
     def shortfall(candidate: int) -> Shortfall | None:
         charged = kept + Totals(files, candidate)

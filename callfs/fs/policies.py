@@ -10,7 +10,15 @@ from callfs import paths, permissions
 from callfs.errors import BadRequest, FileNotFound, NotADirectory, PermissionDenied
 from callfs.grants import settings_of
 from callfs.metadata.commands import SetDirectory
-from callfs.metadata.history.policy import FIELDS, NO_HISTORY, HistoryPolicy, firm_keep, own_history
+from callfs.metadata.history.policy import (
+    DEFAULT_KEEP,
+    FIELDS,
+    NO_HISTORY,
+    HistoryPolicy,
+    firm_keep,
+    own_history,
+    root_defaults,
+)
 from callfs.metadata.quotas import (
     NO_QUOTA,
     changed_quota,
@@ -36,6 +44,7 @@ from callfs.metadata.storage.policy import (
 from callfs.metadata.storage.stored import COPIES, Goal, shard_counts, stored_of, written_at
 from callfs.model import ROOT_USER, Inode, InodeType, Level, Principal, Quota
 from callfs.publishing import publication_of
+from callfs.runtime.recovering import recovering
 from callfs.storage.cluster_state import read_cluster
 from callfs.storage.context import StorageContext
 from callfs.storage.placement.cluster import Cluster, NodeState
@@ -183,7 +192,11 @@ class Policies:
         """Change a policy. Raises the errors of :meth:`preview`."""
         context = self._context
         self._check(change, principal.is_admin or change.is_for_managers)
-        await context.metadata.apply(
+        if path == paths.ROOT:
+            change = self._with_root_defaults(change)
+        # A write that a full store has refused advises this change, so it may use the space for recoveries.
+        apply = recovering(context.metadata.apply) if change.history.purgeable else context.metadata.apply
+        await apply(
             SetDirectory(
                 at=context.now(),
                 principal=principal,
@@ -196,6 +209,12 @@ class Policies:
                 child_quota=change.child_quota,
             )
         )
+
+    def _with_root_defaults(self, change: PolicyChange) -> PolicyChange:
+        """Return a change that resets history fields instead of unsetting them. The root can inherit nothing."""
+        defaults = root_defaults(min(DEFAULT_KEEP, self.max_keep))
+        values = {name: getattr(defaults, name) for name in FIELDS if name in change.unset_history}
+        return replace(change, history=change.history.over(HistoryPolicy(**values)))
 
     async def preview(
         self, principal: Principal, path: str, change: PolicyChange, after: str = ""
@@ -356,12 +375,12 @@ def _history_view(chain: Sequence[Inode], now: int) -> HistoryView:
     held, warnings = None, []
     if keep := firm_keep(chain, now):
         top, policy = chain[1].path, own_history(chain[1])
-        effective = {name: EffectiveValue(keep if name == "keep" else True, top) for name in FIELDS}
+        effective = {name: EffectiveValue(keep if name == "keep" else name != "purgeable", top) for name in FIELDS}
         if keep != policy.firm_keep(policy.held_until):
             held = keep, policy.held_until
         if own and top != chain[-1].path:
             warnings.append(f"the history policy of {chain[-1].path} has no effect while {top} has firm retention")
-    elif own.get("overwrites") and not effective["keep"].value:
+    elif len(chain) > 1 and own.get("overwrites") and not effective["keep"].value:
         warnings.append("overwrites has no effect while keep is 0; set keep too")
     return HistoryView(own, effective, held, warnings)
 

@@ -255,11 +255,11 @@ async def _check_history(
     has_content: bool = False,
 ) -> int | None:
     """
-    Check a size against the protected history, before a write and at its publication.
+    Check a size against the history, before a write and at its publication.
 
     :param limit: the largest size that the quotas allow. The result is lower if the history allows less.
     :param reserved: the other files that the user is about to write.
-    :param has_content: whether this is the publication, for which bursts are thinned.
+    :param has_content: whether this is the publication, for which history is purged.
     """
     account = user_account(principal.user)
     while (totals := reading.users.get(account)) is not None and reading.accuracy is Accuracy.CURRENT:
@@ -272,7 +272,7 @@ async def _check_history(
             raise AdmissionRequired("the history has no room for this write")
         result = replace(result, has_content=has_content)
         if context.free_allowance is None or not await context.free_allowance(result):
-            raise await allowance_exceeded(context, result)
+            raise allowance_exceeded(result)
         if not has_content:
             return None if limit is None else size
         reading = await _read(context, principal, [account], size)

@@ -215,7 +215,9 @@ class Users:
         # The caller may have reduced the permissions, as for an upload link.
         if not (principal.is_admin or principal.is_limited_admin):
             current = replace(current, is_admin=False, is_limited_admin=False)
-        current = replace(current, token=principal.token, via=principal.via)
+        current = replace(
+            current, token=principal.token, via=principal.via, is_application=principal.is_application
+        )
         return current.with_key(principal.key_id, principal.level, principal.scope)
 
     def principal_of(self, user: str, record: User | None) -> Principal | None:
@@ -233,6 +235,7 @@ class Users:
             groups=record.groups,
             quota=record.quota,
             joined_at=tuple((group, record.joined_at.get(group, record.created_at)) for group in record.groups),
+            is_application=configured is not None and configured.is_application,
         )
 
     async def _validate(self) -> None:
@@ -262,5 +265,7 @@ class Users:
         record = await self.record(key.user)
         if record is None or record.id != key.user_id or key.session_epoch not in (None, record.session_epoch):
             return None
-        principal = self.principal_of(key.user, record)
-        return None if principal is None else Credential(key, principal.with_key(key_id, key.level, key.path))
+        if (principal := self.principal_of(key.user, record)) is None:
+            return None
+        principal = replace(principal, is_application=key.is_for_application)
+        return Credential(key, principal.with_key(key_id, key.level, key.path))

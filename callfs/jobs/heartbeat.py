@@ -4,7 +4,6 @@ import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
-from msgspec import UNSET
 from msgspec.structs import astuple
 from twisted.application.service import Service
 from twisted.internet.interfaces import IReactorTime
@@ -12,6 +11,7 @@ from twisted.logger import Logger
 
 from callfs.errors import CallFSError, Conflict, ServiceUnavailable
 from callfs.metadata.commands import RegisterInstance
+from callfs.metadata.history.policy import NO_HISTORY, HistoryPolicy
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.topology import NodeReport
 from callfs.runtime.deferreds import returns_deferred
@@ -54,7 +54,7 @@ class Heartbeat(Service):
     :param has_data_directory: a function that returns whether the data directory still exists. Without the
         directory the node sends no heartbeats, so its peers eventually treat its content as lost.
     :param zone: the node's zone, or ``None`` if it is its own.
-    :param initial_keep: for how many seconds a new store keeps deleted entries.
+    :param history: the history policy of a new store's root.
     :param report: a function that returns the state to publish.
     :param saves_writes: whether to save the writes of a Raft cluster, in which every node stores every heartbeat.
         The nodes then send theirs at the same times, and omit every second one while it has no news.
@@ -84,7 +84,7 @@ class Heartbeat(Service):
         has_data_directory: Callable[[], Awaitable[bool]] | None,
         may_be_behind: Callable[[], bool],
         zone: str | None = None,
-        initial_keep: int = 0,
+        history: HistoryPolicy = NO_HISTORY,
         report: Callable[[], NodeReport] = NodeReport,
         interval_seconds: float = HEARTBEAT_SECONDS,
         saves_writes: bool = False,
@@ -106,7 +106,7 @@ class Heartbeat(Service):
         self._sent_at = 0
         self._published: NodeReport | None = None
         self._zone = zone or instance_id
-        self._initial_keep = initial_keep
+        self._history = history
         self._report = report
         self._metadata = metadata
         self._instance_id = instance_id
@@ -143,7 +143,7 @@ class Heartbeat(Service):
             api_endpoint=self._api_endpoint,
             zone=self._zone,
             report=report,
-            initial_keep=self._initial_keep or UNSET,
+            history=self._history,
         )
         self._commits_at_beat = None
         await self._metadata.apply(command)

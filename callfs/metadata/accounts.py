@@ -186,6 +186,11 @@ class Key(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_unused: bool = False
     previous_expires_at: int | None = None
 
+    @property
+    def is_for_application(self) -> bool:
+        """Whether its requests have :attr:`callfs.model.Principal.is_application`."""
+        return self.is_s3 or self.is_signing
+
     def is_expired(self, now: int) -> bool:
         """Return whether the key has expired."""
         return self.expires_at is not None and self.expires_at <= now

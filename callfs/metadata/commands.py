@@ -636,7 +636,7 @@ class RegisterInstance(Command[None], frozen=True, kw_only=True, tag="register_i
 
     :param zone: the node's zone. It adds a node with a disk to the topology.
     :param report: the state of the node's disk and repairs.
-    :param initial_keep: the root's ``keep`` in seconds, if the store is new. It applies only with ``zone``.
+    :param history: the root's history policy, if the store is new. It applies only with ``zone``.
     :raises callfs.errors.Conflict: the ID is registered with a different data directory and ``replace_root`` is
         false, or the store has an unfinished import.
     """
@@ -647,7 +647,7 @@ class RegisterInstance(Command[None], frozen=True, kw_only=True, tag="register_i
     replace_root: bool = False
     zone: str | msgspec.UnsetType = msgspec.UNSET
     report: NodeReport | msgspec.UnsetType = msgspec.UNSET
-    initial_keep: int | msgspec.UnsetType = msgspec.UNSET
+    history: HistoryPolicy = NO_HISTORY
 
     def locks(self) -> tuple[str, ...]:
         # A node that is starting may change the topology, which must not overlap the writes that have read it.
@@ -898,8 +898,13 @@ class SetDirectory(Command[Inode], omit_defaults=True, frozen=True, kw_only=True
     unset_history: tuple[str, ...] = ()
     child_quota: dict[str, int | None] = {}
 
+    @property
+    def changes_purges(self) -> bool:
+        """Whether it can change which history gives way."""
+        return self.history.purgeable is not None or "purgeable" in self.unset_history or bool(self.child_quota)
+
     def locks(self) -> tuple[str, ...]:
-        return (self.path, "hidden directories") if self.history.keep else (self.path,)
+        return (self.path, "hidden directories") if self.history.keep or self.changes_purges else (self.path,)
 
 
 class UpdateGoal(Command[Purged], omit_defaults=True, frozen=True, kw_only=True, tag="update_goal"):

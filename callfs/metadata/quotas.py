@@ -15,13 +15,15 @@ import msgspec
 from callfs import paths
 from callfs.errors import BadRequest
 from callfs.metadata.records import RecordKind, key_part
-from callfs.metadata.system_attributes import CHILD_QUOTA, QUOTA, WRITER, with_attribute
+from callfs.metadata.system_attributes import CHILD_QUOTA, LIMITED_AT, QUOTA, WRITER, with_attribute
 from callfs.model import ROOT_INODE, Inode, Quota
 
 MAX_LIMIT = 2**53 - 1
 """The largest integer that all JSON parsers represent exactly."""
 
 NO_QUOTA = Quota()
+GRACE_PERIOD = 86_400 * 1_000_000
+"""For how long a new or lower limit purges no history, so that a mistake can be corrected."""
 USER_PREFIX = "@"
 NEW_DIRECTORY = "new"
 """The account of a directory that a command has yet to create. It has no files."""
@@ -88,6 +90,18 @@ def changed_quota(quota: Quota, limits: Mapping[str, int | None]) -> Quota:
 def limits_of(quota: Quota) -> dict[str, int]:
     """Return the limits that are set, by their unit: ``bytes`` or ``files``."""
     return {unit: limit for unit, limit in msgspec.structs.asdict(quota).items() if limit is not None}
+
+
+def is_lower(new: Quota, old: Quota) -> bool:
+    """Return whether a quota has a limit that another lacks, or has with a higher value."""
+    before = limits_of(old)
+    return any(unit not in before or limit < before[unit] for unit, limit in limits_of(new).items())
+
+
+def has_new_limit(directory: Inode, at: int) -> bool:
+    """Return whether a directory with a child quota, or its child, is in the grace period of a limit."""
+    text = directory.headers.get(LIMITED_AT) if directory.headers else None
+    return text is not None and at < int(text) + GRACE_PERIOD
 
 
 def own_quota(directory: Inode) -> Quota:

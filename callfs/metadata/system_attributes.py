@@ -83,6 +83,8 @@ WRITER = _declare(":writer", Scope.INODE)
 """The attributes of :mod:`callfs.metadata.quotas`, for directories and files respectively."""
 CHILD_QUOTA = _declare(":quota-of-children", Scope.INODE)
 """The quota of each subdirectory. Its name starts with :data:`QUOTA`, so that the index of policies covers it."""
+LIMITED_AT = _declare(":limited-at", Scope.INODE)
+"""When a child quota of a directory, or the quota of such a child, was last set or lowered."""
 
 LINEAGE = _declare(":lineage", Scope.INODE, Trait.KEPT_IN_TRACE, Trait.NOT_ROLLED_BACK)
 """The former paths and the predecessors of an inode; see :mod:`callfs.metadata.history.lineage`."""

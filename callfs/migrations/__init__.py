@@ -9,6 +9,7 @@ as a part of that package in the rules for imports.
 - ``raft``: the takeover of a cluster, and old log entries
 - ``exports``, ``backups``: metadata exports, backups and off-site snapshots
 - ``config``: settings, and the encodings of configuration and key files
+- ``history``, ``actors``: the history policies of an old store, and who made its changes
 - ``findings``, ``links``: stored alarms, and administrators' links
 - ``sync_state``, ``logins``: the files of the command line
 """

@@ -13,8 +13,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from callfs.config.scalars import Boolean, FilePath
-from callfs.config.schema import VALUE_TYPES
+from callfs.config.scalars import Boolean, Duration, FilePath
+from callfs.config.schema import MAX_RETENTION_DAYS, VALUE_TYPES, MetadataStoreConfig
 from callfs.config.sources import ConfigurationError, Origin, Problem, RawValue
 from callfs.config.types import ListOf, Optional, ValueType
 from callfs.runtime.file_status import exists
@@ -35,7 +35,18 @@ class Removed(NamedTuple):
     is_always_on: bool = False
 
 
+_INITIAL_KEEP = "metadata_store.initial_keep"
+
 REMOVED = {
+    _INITIAL_KEEP: Removed(
+        "has been replaced by the policy of /, which takes this value at the first start unless it has its own; "
+        "then remove it, and use 'callfs policy set / --keep'"
+    ),
+    "limits.protect_fresh_history": Removed(
+        "has no effect, because a person's history always stays until it expires; remove it, and use "
+        "'callfs policy set PATH --purgeable' where a full disk or quota may purge it",
+        is_always_on=True,
+    ),
     "server.strict_paths": Removed(
         "has no effect, because an HTTP path with a '..' segment is always refused; remove it, and let the client "
         "resolve such paths",
@@ -83,6 +94,26 @@ def convert_values(values: Values) -> tuple[Values, list[str]]:
     return converted, notes
 
 
+def surviving_values(values: Values) -> dict[str, object]:
+    """Return what the removed settings still determine, as parsed values of the fields that are no settings."""
+    keep = _initial_keep(values)
+    return {} if keep is None else {"metadata_store.default_keep": keep}
+
+
+def _initial_keep(values: Values) -> float | None:
+    if (raw := values.get(_INITIAL_KEEP)) is not None:
+        with suppress(ConfigurationError):
+            kind = Duration(allow_zero=True, max_days=MAX_RETENTION_DAYS, is_long=True)
+            return float(kind.read(_INITIAL_KEEP, raw.value, raw.origin))
+    return None
+
+
+def _default_keep(values: Values) -> Iterator[Change]:
+    """Drop the period that every generated configuration has, which needs no note."""
+    if _initial_keep(values) == MetadataStoreConfig.default_keep:
+        yield Change(_INITIAL_KEEP, None, "")
+
+
 def _literal_directories(values: Values) -> Iterator[Change]:
     """Keep using a directory that is really named ``~`` or ``$HOME``. Early releases created it and stored data."""
     for key, raw in values.items():
@@ -126,7 +157,11 @@ def _is_true(key: str, raw: RawValue) -> bool:
         return False
 
 
-_CONVERSIONS: tuple[Callable[[Values], Iterator[Change]], ...] = (_literal_directories, _removed_settings)
+_CONVERSIONS: tuple[Callable[[Values], Iterator[Change]], ...] = (
+    _literal_directories,
+    _default_keep,
+    _removed_settings,
+)
 """Each one gets the result of those before it, and must leave a current configuration unchanged."""
 
 

@@ -102,12 +102,10 @@ class OmittedHeartbeat:
 @dataclass
 class QuotaSettings:
     """
-    :param protects_fresh_history: the current value of ``limits.protect_fresh_history``.
-    :param protected_seconds: that of ``limits.protect_history_for``, or 0; see ``fs.history_protection``.
+    :param protected_seconds: ``limits.protect_history_for``, or 0; see ``fs.history_protection``.
     :param single_key_users: the users with one key in the configuration. The history cannot tell several apart.
     """
 
-    protects_fresh_history: bool = False
     protected_seconds: float = 0
     single_key_users: frozenset[str] = frozenset()
 

@@ -124,6 +124,7 @@ class Code(StrEnum):
     HISTORY_SIZE = "history_size", "The finding gives the size of the history."
     HISTORY_DISABLED = "history_disabled", "Deleted files are not kept."
     HISTORY_PURGED_EARLY = "history_purged_early", "History was purged before it expired."
+    HISTORY_NEARLY_FULL = "history_nearly_full", "Protected history has nearly filled a disk or a quota."
     HISTORY_BLOCKS_WRITES = "history_blocks_writes", "A write was refused to keep protected history."
     HISTORY_THINNED = "history_thinned", "Versions from the middle of bursts were purged."
     HISTORY_UNPROTECTED = "history_unprotected", "A full disk or quota can purge recent history."

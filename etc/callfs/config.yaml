@@ -170,8 +170,6 @@ metadata_store:
   #redis_ca_file: null
   #redis_db: 0
   #redis_key_prefix: "callfs:"
-  # How long a new, empty store keeps deleted entries
-  #initial_keep: 7d
 
 # Metadata replicated among the nodes with Raft
 raft:
@@ -267,9 +265,7 @@ limits:
   #max_link_expiry: 365d
   # The longest time that a policy may keep deleted entries, or that S3 object lock may retain a version
   #max_retention: 3653d
-  # Refuse a write if a user's quota would otherwise purge history of the last day
-  #protect_fresh_history: false
-  # Refuse a write if a full disk, metadata store or quota would otherwise purge history up to this age, such as 7d
+  # Also refuse a write instead of purging an application's history up to this age, such as 7d
   #protect_history_for:
   # Failed authentication attempts per minute before requests get 429
   #auth_failures: 10

@@ -58,8 +58,7 @@ groups:
         #                    retention and the syncs of administrators count.
         #   tiering_paused   Space is short, but files cannot be moved to S3 early.
         #   witness_*        The witness in a backend cannot be read or written.
-        #   *_purge          History was purged early within the last three days. The prefix is the reason: disk,
-        #                    metadata, quota or lost.
+        #   lost_purge       History was purged within the last three days, because its content was lost.
         #   *_purge_paused   Space is short, but an early purge would free nothing.
         #   *_refusal        A write was refused within the last three days to keep protected history. The prefix
         #                    is what was full: disk, metadata or quota.
@@ -118,13 +117,6 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is predicted to fill up within a day"
           description: "Predicted free space: {{ $value | humanize1024 }}B. Free up space or add a node."
-
-      - alert: CallFSHistoryPurgedEarly
-        expr: increase(callfs_history_purged_early_bytes_total{reason!="quota"}[1h]) > 0
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.instance }} is purging history early to free {{ $labels.reason }} space"
-          description: "Deleted files and old versions are kept for less time than the policy says. Add space, or lower keep."
 
       - alert: CallFSHistoryPurgePaused
         expr: callfs_history_purge_paused > 0

@@ -10,10 +10,10 @@ from callfs.cli.setup.checks import WrongAnswer
 from callfs.cli.setup.notifications import HEARTBEAT, URLS, ask_settings
 from callfs.cli.setup.plan import write_file
 from callfs.cli.setup.questions import is_good_self_signed
-from callfs.cli.setup.settings import ACME, FILES, Answers, changed_history, changed_settings
+from callfs.cli.setup.settings import ACME, FILES, Answers, changed_settings
 from callfs.cli.tls import self_signed_pair
 from callfs.client import InvalidLogin, servers
-from callfs.config.schema import BackendConfig, Config, LimitsConfig, ServerConfig
+from callfs.config.schema import BackendConfig, Config, ServerConfig
 from callfs.config.secret import Secret
 from callfs.runtime.certificates import CertificateAuthority, certificate_pem, general_name, generate_key, key_pem
 from tests.support.disk_calls import DiskCalls
@@ -23,8 +23,7 @@ HOST, WEEK = "files.example.org", 7 * 86_400
 
 
 def changes(answers, **server):
-    limits = LimitsConfig(protect_fresh_history=True)
-    return changed_settings(Config(server=ServerConfig(**server), limits=limits), answers)
+    return changed_settings(Config(server=ServerConfig(**server)), answers)
 
 
 def test_a_forwarded_port_and_further_names_stay():
@@ -65,19 +64,6 @@ def test_acme_replaces_the_files():
         "server.key_file": None,
         "server.acme_domains": (HOST,),
     }
-
-
-@pytest.mark.parametrize(
-    ("history", "limit", "expected"),
-    [
-        ({}, 10 * WEEK, {"overwrites": True, "keep": WEEK}),
-        ({"keep": 0, "overwrites": True}, 3600, {"keep": 3600}),
-        ({"keep": 9 * WEEK, "overwrites": False}, WEEK, {"overwrites": True}),
-        ({"keep": 60, "overwrites": True}, WEEK, {}),
-    ],
-)
-def test_an_existing_period_stays(history, limit, expected):
-    assert changed_history(history, limit) == expected
 
 
 def test_a_login_keeps_its_address(tmp_path):

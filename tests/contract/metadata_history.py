@@ -27,7 +27,7 @@ from callfs.metadata.export.reader import ExportReader
 from callfs.metadata.history.early_purges import EARLY_PURGES
 from callfs.metadata.history.items import Kind, retained_of
 from callfs.metadata.history.lineage import ARRIVALS
-from callfs.metadata.history.policy import own_history
+from callfs.metadata.history.policy import HistoryPolicy, own_history
 from callfs.metadata.history.traces import TRACE_ENDS, TRACES, Cause
 from callfs.metadata.postgres.store import PostgresStore
 from callfs.metadata.quotas import writer_of
@@ -426,8 +426,10 @@ class HistoryContract(StoreTests):
         await self.apply(restore(self.make, item, destination="/e"))
         assert policy_of(await self.store.get_chain("/e/f")).survive is None
 
-    async def test_only_a_new_store_gets_the_initial_keep(self):
-        command = RegisterInstance(at=1, instance_id="n", root_id="r", api_endpoint="", zone="z", initial_keep=70)
+    async def test_only_a_new_store_gets_the_root_defaults(self):
+        command = RegisterInstance(
+            at=1, instance_id="n", root_id="r", api_endpoint="", zone="z", history=HistoryPolicy(70)
+        )
         await self.apply(command)
         await self.apply(self.make.create("/f"))
         assert retained_of(await self.deleted("/f")).expires_at == self.make.now + 70 * SECOND

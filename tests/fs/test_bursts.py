@@ -41,7 +41,7 @@ class BurstCase(AllowanceCase):
         return [item.size for item in await self.store.list_children(directory)]
 
     async def thin(self):
-        while await self.candidates.thin_if_enough(1):
+        while await self.candidates.purge(1) is not None:
             pass
         return await self.sizes()
 
@@ -119,17 +119,17 @@ class TestKeepers(BurstCase):
     async def test_a_write_that_has_queued_for_long_still_searches_a_short_history(self):
         await self.save(1, 2, 3, 4, 5, 6)
         context = with_fields(self.context, clock=self.clock)
-        assert await Candidates(context, "disk", lambda _: 1, waited_seconds=lambda: DAY).has_surplus(4)
+        assert await Candidates(context, "disk", lambda _: 1, waited_seconds=lambda: DAY).suffice(4)
 
     async def test_each_version_is_judged_once_and_nothing_goes_in_vain(self):
         await self.save(*range(1, 61))
         queries, read = [], self.store.records
         self.patch(self.store, "records", lambda *args, **options: queries.append(args) or read(*args, **options))
-        assert not await self.candidates.thin_if_enough(100)
+        assert not await self.candidates.suffice(100)
         self.patch(burst_module, "_SHORT_SCAN", 10)
         self.candidates._restart()
         assert 0 < (first := len(queries)) < 3 * 60
-        assert not await self.candidates.thin_if_enough(100)
+        assert not await self.candidates.suffice(100)
         assert (len(queries), len(await self.sizes())) == (first, 59)
 
 
@@ -151,7 +151,7 @@ class TestLongHistory(BurstCase):
     async def test_a_write_finds_a_recent_burst_without_examining_the_rest(self):
         await self.save(51, 52, 53, 54, 55, path="/dave/d/late")
         await self.advance(10)
-        assert await self.candidates.has_surplus(4)
+        assert await self.candidates.suffice(4)
         assert len(self.examined) <= 11
 
     async def test_each_write_continues_the_search(self):
@@ -163,40 +163,39 @@ class TestLongHistory(BurstCase):
             self.candidates.refresh(0)
             before = len(self.examined)
             with contextlib.suppress(Interrupted):
-                answer = await self.candidates.has_surplus(5)
+                answer = await self.candidates.suffice(5)
             visits.append(len(self.examined) - before)
         assert answer is False
         assert max(visits) <= 11
         assert sorted(self.examined) == [each.path for each in await self.store.list_children(HISTORY_ID)]
-        assert await self.candidates.has_surplus(4)
+        assert await self.candidates.suffice(4)
 
     async def test_a_finished_search_no_longer_suspends_rescans(self):
         weight = 0
         found = Candidates(with_fields(self.context, clock=self.clock), "disk", lambda _: weight)
         with pytest.raises(Interrupted):
-            await found.has_surplus(1)
+            await found.suffice(1)
         while await found.purge(1) is not None:
             pass
         weight = 1
         await self.advance(3600)
         assert found.refresh()
-        assert await found.has_surplus(1)
+        assert await found.suffice(1)
 
     async def test_a_slow_upload_keeps_the_surplus_that_admitted_it(self):
         await self.save(51, 52, 53, 54, path="/dave/d/middle")
         await self.save(*range(60, 80), pause=601)
         await self.advance(10)
         with pytest.raises(Interrupted):
-            await self.candidates.has_surplus(5)
+            await self.candidates.suffice(5)
         for _ in range(8):
             with contextlib.suppress(Interrupted):
-                await self.candidates.has_surplus(5)
+                await self.candidates.suffice(5)
         await self.advance(3600)
         self.candidates.refresh(0)
-        assert await self.candidates.has_surplus(4)
+        assert await self.candidates.suffice(4)
 
     async def test_the_searches_of_one_request_share_a_deadline(self):
-        self.context.quotas.protected_seconds = DAY
         pacer, context = Pacer(self.clock, lambda: False), with_fields(self.context, clock=self.clock)
         found = Candidates(context, "disk", lambda _: 1, waited_seconds=pacer.waited_seconds)
 
@@ -210,14 +209,14 @@ class TestLongHistory(BurstCase):
 
 
 class TestQuota(BurstCase):
-    async def test_a_burst_stays_until_other_history_would_go(self):
-        await self.discard("/dave/old", size=40)
+    async def test_a_burst_is_thinned_only_for_a_write_that_needs_the_room(self):
+        await self.discard("/dave/old", size=90)
         await self.save(20, 21, 22, 23)
-        await self.purge()
-        assert await self.sizes() == [40, 20, 21, 22]
         await self.advance(DAY)
         await self.purge()
-        assert await self.sizes() == [40, 20]
+        assert await self.sizes() == [90, 20, 21, 22]
+        await self.write("/dave/new", 60, DAVE)
+        assert await self.sizes() == [90, 20]
 
 
 class TestSpace(PurgeCase):
@@ -246,6 +245,10 @@ class TestSpace(PurgeCase):
         self.space = StoreSpace(0, MIB - 5 * ROW // 2, MIB, MIB)
         assert await self.ask(Resource.METADATA)
         await self.check_only_the_surplus_went()
+
+
+class TestPersonalSpace(TestSpace):
+    is_purgeable = False
 
 
 class TestProtectedSpace(TestSpace):

@@ -2,16 +2,18 @@
 
 from dataclasses import replace as with_fields
 
+from msgspec.structs import replace
 from twisted.internet import reactor, task
 from twisted.internet.defer import DeferredList, succeed
 
 from callfs.errors import NotADirectory, PermissionDenied, QuotaExceeded
 from callfs.fs.types import MoveRequest
 from callfs.fs.usage.reader import Accuracy, Reading, UsageReader
+from callfs.fs.usage.records import STATE_NAME, STATES
 from callfs.jobs.health.early_purges import check_early_purges
 from callfs.jobs.purge import child_purge
 from callfs.jobs.purge.quota_purge import QuotaPurge
-from callfs.metadata.commands import AttributeChanges, SetDirectory, TakeApart
+from callfs.metadata.commands import AttributeChanges, SetDirectory, TakeApart, WriteRecords
 from callfs.metadata.history.policy import HistoryPolicy
 from callfs.metadata.quotas import CHILD_QUOTAS, Totals
 from callfs.model import Level, Principal, Quota
@@ -19,6 +21,8 @@ from callfs.storage.findings import Verdict
 from callfs.telemetry.metrics import Metrics
 from tests.fs.test_history_usage import HistoryCase
 from tests.support.engine import ADMIN, ALICE, BOB, chunks, started, upload
+
+DAY = 86_400
 
 
 class ChildCase(HistoryCase):
@@ -66,7 +70,7 @@ class TestWrites(ChildCase):
             ("/other", False),
         ):
             shortages = await self.filesystem.history.shortages(ALICE, await self.remove(path))
-            assert shortages == (("disk", "quota") if has_quota else ("disk",)), path
+            assert shortages == (("disk", "quota") if has_quota else ()), path
 
 
 class TestUsage(ChildCase):
@@ -230,16 +234,50 @@ class TestPurge(ChildCase):
         await self.purge()
         assert await self.trash() == ["/app/eve/a", "/app/eve/c"]
 
-    async def test_a_lower_quota_applies_to_the_history_that_was_already_counted(self):
+    async def check_grace(self, change):
+        """Check that a change purges nothing for a day, and then leaves only the newest of two items."""
+        await self.store.apply(
+            SetDirectory(at=self.now(), principal=ADMIN, path="/", history=HistoryPolicy(9 * DAY))
+        )
+        self.patch(child_purge, "_MAX_SCAN_AGE_SECONDS", 0)
         await self.discard("/app/eve/a", "/app/eve/b")
         await self.purge()
-        await self.limit_children("/app", bytes=50)
+        await change()
+        await self.advance(DAY - 60)
+        await self.purge()
+        assert await self.trash() == ["/app/eve/a", "/app/eve/b"]
+        await self.advance(60)
         await self.purge()
         assert await self.trash() == ["/app/eve/b"]
-        await self.limit("/app/eve", bytes=10)
-        self.patch(child_purge, "_MAX_SCAN_AGE_SECONDS", 0)
+
+    async def test_a_lower_child_quota_has_a_day_of_grace(self):
+        await self.check_grace(lambda: self.limit_children("/app", bytes=50))
+
+    async def test_a_new_limit_of_another_unit_has_a_day_of_grace(self):
+        await self.check_grace(lambda: self.limit_children("/app", files=1))
+
+    async def test_the_quota_of_one_child_has_a_day_of_grace(self):
+        await self.check_grace(lambda: self.limit("/app/eve", bytes=50))
+
+    async def test_clearing_the_quota_of_one_child_has_a_day_of_grace(self):
+        await self.limit_children("/app", bytes=50)
+        await self.limit("/app/eve", bytes=1000)
+        await self.check_grace(lambda: self.limit("/app/eve", bytes=None))
+
+    async def test_a_directory_that_has_only_history_has_a_day_of_grace(self):
+        await self.discard("/other/eve/a")
+        await self.remove("/other/eve")
+        await self.limit_children("/other", bytes=1)
         await self.purge()
-        assert await self.trash() == []
+        assert await self.trash() == ["/other/eve", "/other/eve/a"]
+
+    async def test_nothing_is_purged_without_the_lease(self):
+        await self.discard("/app/eve/a", "/app/eve/b", "/app/eve/c")
+        state = await STATES.read(self.store, STATE_NAME)
+        taken = state.replace(replace(state.value, holder="another"))
+        await self.store.apply(WriteRecords(at=self.now(), lock=STATE_NAME, writes=(taken,)))
+        await self.purge()
+        assert len(await self.trash()) == 3
 
     async def test_protected_history_stays(self):
         self.context.quotas.protected_seconds = 600
@@ -257,6 +295,7 @@ class TestPurge(ChildCase):
 
     async def test_firm_history_does_not_displace_the_ordinary(self):
         await self.limit_children("/", bytes=100)
+        await self.advance(DAY)
         self.context.quotas.protected_seconds = 600
         await self.discard("/eve/a", "/eve/b", "/eve/c")
         await self.advance(600)

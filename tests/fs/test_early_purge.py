@@ -3,14 +3,12 @@
 from dataclasses import replace
 
 import pytest
-from msgspec import structs
 from twisted.internet import reactor, task
 from twisted.internet.defer import Deferred, fail, succeed
 
 from callfs.config.schema import ServerConfig
 from callfs.daemon.space import disk_low_bytes, store_low_bytes
 from callfs.errors import InsufficientStorage, MetadataUnavailable, PermissionDenied, ServiceUnavailable
-from callfs.fs.usage.records import STATE_NAME, STATES
 from callfs.ids import new_blob_id
 from callfs.jobs.feed_trimming import FeedTrimmer
 from callfs.jobs.purge import candidates, collector, disk_purge, store_purge
@@ -18,11 +16,12 @@ from callfs.jobs.purge.quota_purge import QuotaPurge
 from callfs.jobs.purge.space_requests import Resource
 from callfs.jobs.purge.store_purge import StoreSpace, StoreTools
 from callfs.jobs.redundancy.rebalancing import excess_bytes
-from callfs.metadata.commands import AbandonBlobs, SetDirectory, SettleClaim, WriteRecords
+from callfs.metadata.commands import AbandonBlobs, SetDirectory, SettleClaim
 from callfs.metadata.feed import CHANGES
 from callfs.metadata.history.policy import HistoryPolicy
+from callfs.metadata.quotas import Shortfall
 from callfs.metadata.storage.topology import NodeReport, Topology
-from callfs.model import HISTORY_ID, BlobRef, LocalPlacement, Quota
+from callfs.model import HISTORY_ID, BlobRef, LocalPlacement
 from callfs.runtime.periodic_job import PeriodicJob
 from callfs.storage.content.executor import layout_of
 from callfs.storage.content.new_content import _ordered_nodes
@@ -67,6 +66,8 @@ class Disk:
 
 class PurgeCase(HistoryCase):
     """Ten files are in the history. The wall clock moves only if a test advances it."""
+
+    is_purgeable = True
 
     async def setUp(self):
         await super().setUp()
@@ -268,7 +269,9 @@ class TestCluster(NodesCase):
     async def fill_and_purge(self, others_free=GIB, **policy):
         """Run the background purge, and return the layouts of the six items in the history that remain."""
         self.addCleanup(task.deferLater, reactor, 0)
-        await self.store.apply(SetDirectory(at=self.now(), principal=ADMIN, path="/", history=HistoryPolicy(3600)))
+        await self.store.apply(
+            SetDirectory(at=self.now(), principal=ADMIN, path="/", history=HistoryPolicy(3600, purgeable=True))
+        )
         await self.set_policy(**policy)
         for number in range(6):
             await self.put_at(NODE, f"/{number}", bytes(FILE), declared_size=FILE)
@@ -302,50 +305,26 @@ class TestCluster(NodesCase):
 
 
 class TestQuota(PurgeCase):
-    async def setUp(self):
-        await super().setUp()
-        self.quota = Quota(files=2)
-        await self.usage.start_recount()
+    """Alice's write lacks room for three files."""
 
     async def record(self, user):
-        return self
+        return None
 
-    def start(self):
-        return Deferred.fromCoroutine(QuotaPurge(self.context, self, lambda: False).run())
+    def make_room(self, amount=3, has_content=True):
+        shortfall = Shortfall("alice", False, "files", amount, has_content)
+        return QuotaPurge(self.context, self, lambda: False).make_room(shortfall)
 
-    async def start_and_hold(self):
-        """Start a purge that needs several steps, and hold it after the first."""
-        self.patch(candidates, "MAX_PURGE_PATHS", 1)
-        self.store.steps.hold("applied Purge")
-        arrival, running = self.store.steps.arrival("applied Purge"), self.start()
-        await arrival
-        return [running]
-
-    async def test_a_removed_quota_stops_the_purge(self):
-        (running,) = await self.start_and_hold()
-        self.quota = None
-        self.store.steps.release("applied Purge")
-        await running
-        assert await self.items() == 9
+    async def test_history_goes_only_for_a_complete_write_that_then_fits(self):
+        assert await self.make_room(has_content=False)
+        assert not await self.make_room(11)
+        assert await self.items() == 10
+        assert await self.make_room()
+        assert await self.items() == 7
 
     async def test_a_rewind_stops_the_purge(self):
-        is_rewound = False
-        self.context = replace(self.context, is_rewound=lambda: succeed(is_rewound))
-        (running,) = await self.start_and_hold()
-        is_rewound = True
-        self.store.steps.release("applied Purge")
-        await running
-        await self.start()
-        assert await self.items() == 9
-
-    async def test_a_lost_lease_stops_the_purge(self):
-        (running,) = await self.start_and_hold()
-        state = await STATES.read(self.store, STATE_NAME)
-        taken = state.replace(structs.replace(state.value, holder="another"))
-        await self.store.apply(WriteRecords(at=self.now(), lock=STATE_NAME, writes=(taken,)))
-        self.store.steps.release("applied Purge")
-        await running
-        assert await self.items() == 9
+        self.context = replace(self.context, is_rewound=lambda: succeed(True))
+        assert not await self.make_room()
+        assert await self.items() == 10
 
     async def test_expired_items_go_first(self):
         await self.filesystem.session(ALICE).create_directory("/brief")
@@ -355,9 +334,8 @@ class TestQuota(PurgeCase):
         await self.advance(1)
         await self.discard("/brief/f")
         await self.advance(2)
-        self.quota = Quota(files=5)
-        await self.start()
-        assert len((await self.filesystem.history.list(ALICE, "/", recursive=True)).items) == 10
+        assert await self.make_room(1)
+        assert await self.items() == 10
 
 
 class TestSmallWrites(HistoryCase):

@@ -67,14 +67,7 @@ def unread(size):
     return upload(chunks(AssertionError("the body was read")), declared_size=size)
 
 
-class EarlyCase(AllowanceCase):
-    async def setUp(self):
-        await super().setUp()
-
-        self.context.quotas.protects_fresh_history = True
-
-
-class TestVerdicts(EarlyCase):
+class TestVerdicts(AllowanceCase):
     async def test_random_writes_get_the_same_verdict_early_and_finally(self):
         reasons = Counter()
         for seed in range(tiers.sized(12, 200)):
@@ -132,7 +125,7 @@ class TestVerdicts(EarlyCase):
         assert await check_size(self.context, DAVE, "/dave/new", chain, None, 0, [("/dave/other", 20)]) == 30
 
 
-class TestMultipart(EarlyCase):
+class TestMultipart(AllowanceCase):
     user = replace(DAVE, quota=Quota(bytes=100, files=3))
 
     async def setUp(self):

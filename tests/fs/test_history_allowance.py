@@ -9,23 +9,27 @@ from twisted.internet.defer import Deferred, DeferredList, succeed
 
 from callfs.errors import QuotaExceeded
 from callfs.fs.history_allowance import GRACES, grace_writes
+from callfs.fs.policies import PolicyChange
 from callfs.fs.types import MoveRequest
 from callfs.jobs.charges import charge_moved_trees
+from callfs.jobs.health.refusals import check_coming_refusals
 from callfs.jobs.purge import history_pools
-from callfs.jobs.purge.candidates import Candidates
 from callfs.jobs.purge.quota_purge import QuotaPurge
 from callfs.metadata.commands import AttributeChanges, SetDirectory, WriteRecords
 from callfs.metadata.decisions.tree.charges import TAKEOVERS
 from callfs.metadata.history.policy import HistoryPolicy
-from callfs.metadata.quotas import Totals
+from callfs.metadata.quotas import Shortfall, Totals
 from callfs.metadata.records import prefix_range
 from callfs.model import Level, Principal, Quota
 from callfs.telemetry.metrics import Metrics
 from tests.fs.test_history_usage import HistoryCase
 from tests.fs.test_quotas import DAVE
+from tests.support.advice import follows_advice
 from tests.support.engine import ADMIN, ALICE, BOB, chunks, upload
 
 DAY = 86_400
+UNLIMITED = Principal("dave")
+"""Dave before he had a quota."""
 
 
 class AllowanceCase(HistoryCase):
@@ -53,11 +57,21 @@ class AllowanceCase(HistoryCase):
     async def purge(self):
         await QuotaPurge(self.context, self, lambda: False).run()
 
+    def make_filesystem(self, **changes):
+        return super().make_filesystem(free_allowance=self.make_room, **changes)
+
+    def make_room(self, shortfall):
+        return QuotaPurge(self.context, self, lambda: False).make_room(shortfall)
+
     async def discard(self, *paths, size=50, writer=DAVE, deleter=DAVE):
         for path in paths:
             await self.write(path, size, writer)
             await self.remove(path, deleter)
             await self.advance(1)
+
+    async def lower(self):
+        writes = await grace_writes(self.filesystem.context, "dave", None, self.quota)
+        await self.store.apply(WriteRecords(at=self.now(), lock="accounts", writes=tuple(writes)))
 
     async def trash(self):
         return [item.path for item in (await self.filesystem.history.list(ADMIN, "/", recursive=True)).items]
@@ -70,81 +84,61 @@ class AllowanceCase(HistoryCase):
 
 
 class TestPurge(AllowanceCase):
-    async def test_ransomware_in_a_full_home_is_rolled_back(self):
-        for number in range(20):
-            await self.write(f"/dave/{number}", 5, DAVE)
-        await self.advance(1)
-        before = self.now()
-        await self.advance(1)
-        for number in range(20):
-            await self.remove(f"/dave/{number}", DAVE)
-            await self.write(f"/dave/{number}.enc", 5, DAVE)
-        await self.purge()
-        await self.filesystem.history.rollback(DAVE, "/dave", before)
-        assert (await self.trash(), await self.used("dave")) == ([], 200)
+    is_purgeable = True
 
-    async def test_fresh_history_is_spared_up_to_twice_the_quota(self):
-        await self.discard(*(f"/dave/{number}" for number in range(5)))
-        await self.write("/dave/live", 50, DAVE)
-        await self.purge()
-        assert await self.trash() == ["/dave/2", "/dave/3", "/dave/4"]
+    async def discard(self, *paths, **options):
+        for path in paths:
+            await super().discard(path, **options)
+            await self.purge()  # it sorts the history into the pools
 
-    async def test_after_a_day_the_history_must_fit_into_the_quota(self):
-        await self.discard("/dave/0", "/dave/1")
-        await self.advance(DAY - 60)
-        await self.discard("/dave/2", "/dave/3")
+    async def test_history_of_any_age_is_spared_up_to_twice_the_quota(self):
+        await self.discard(*(f"/dave/{number}" for number in range(4)))
+        await self.advance(2 * DAY)
         await self.purge()
         assert len(await self.trash()) == 4
-        await self.advance(60)
-        await self.write("/dave/live", 50, DAVE)
-        await self.purge()
+        await self.write("/dave/live", 100, DAVE)
         assert await self.trash() == ["/dave/2", "/dave/3"]
 
-    async def test_a_fast_clock_ages_nothing(self):
-        await self.discard("/dave/0", "/dave/1", "/dave/2")
+    async def test_lowering_a_quota_purges_nothing_for_a_day(self):
+        await self.discard("/dave/0", "/dave/1", size=1000, writer=UNLIMITED)
+        await self.lower()
+        await self.filesystem.history.restore(DAVE, "/dave/0")
+        await self.remove("/dave/0", DAVE)
+        await self.discard("/dave/2", "/dave/3", size=100)
+        await self.advance(DAY - 60)
+        await self.discard("/dave/4", size=100)
+        assert len(await self.trash()) == 5
+        await self.advance(60)
+        for number in range(5, 25):
+            await self.discard(f"/dave/{number}", size=100)
+        assert not {"/dave/0", "/dave/1"} & set(await self.trash())
+
+    async def test_a_fast_clock_does_not_end_the_grace(self):
+        await self.discard("/dave/0", "/dave/1", size=1000, writer=UNLIMITED)
+        await self.lower()
         truth = self.now()
         await self.advance(2 * DAY)
         self.context = with_fields(self.context, lower_bound=lambda: truth)
-        await self.purge()
-        assert len(await self.trash()) == 3
-
-    async def test_a_user_over_quota_keeps_as_much_as_the_quota(self):
-        await self.write("/dave/large", 1000, Principal("dave"))
-        await self.discard("/dave/0", "/dave/1", "/dave/2", writer=Principal("dave"))
-        await self.purge()
-        assert await self.trash() == ["/dave/1", "/dave/2"]
-
-    async def test_lowering_a_quota_purges_nothing_for_a_day(self):
-        await self.discard("/dave/0", "/dave/1", size=1000, writer=Principal("dave"))
-        await self.advance(2 * DAY)
-        await self.lower()
-        await self.purge()
-        await self.filesystem.history.restore(DAVE, "/dave/0")
-        await self.remove("/dave/0", DAVE)
-        await self.advance(DAY - 60)
-        await self.purge()
+        assert not await self.make_room(Shortfall("dave", False, "bytes", 1, has_content=True))
         assert len(await self.trash()) == 2
-        await self.advance(120)
-        for _ in range(2):
-            await self.purge()
-        assert (await self.trash(), await GRACES.read_page(self.store)) == ([], [])
 
-    async def lower(self):
-        writes = await grace_writes(self.filesystem.context, "dave", None, self.quota)
-        await self.store.apply(WriteRecords(at=self.now(), lock="accounts", writes=tuple(writes)))
+    async def test_the_grace_ends_with_the_history(self):
+        await self.discard("/dave/0", size=1000, writer=UNLIMITED)
+        await self.lower()
+        await self.advance(DAY)
+        await self.filesystem.history.purge(DAVE, "/dave", recursive=True)
+        await self.purge()
+        assert await GRACES.read_page(self.store) == []
 
     async def test_a_full_home_costs_no_shared_history(self):
         await self.discard("/shared/his")
         await self.discard("/shared/other", size=100, deleter=BOB)
-        await self.advance(2 * DAY)
         await self.discard(*(f"/dave/{number}" for number in range(5)))
-        await self.purge()
         assert await self.trash() == ["/dave/1", "/dave/2", "/dave/3", "/dave/4", "/shared/his", "/shared/other"]
 
     async def test_filling_the_home_does_not_shrink_the_shared_history(self):
         await self.discard(*(f"/shared/{number}" for number in range(4)))
         await self.write("/dave/live", 100, DAVE)
-        await self.purge()
         assert len(await self.trash()) == 4
 
     async def test_a_directory_in_which_nobody_else_may_write_is_not_shared(self):
@@ -153,19 +147,19 @@ class TestPurge(AllowanceCase):
         await self.filesystem.grants.change(ADMIN, "/shared/own", {"user:bob": Level.READ})
         await self.discard(*(f"/shared/own/{number}" for number in range(4)))
         await self.write("/dave/live", 100, DAVE)
-        await self.purge()
         assert await self.trash() == ["/shared/own/2", "/shared/own/3"]
 
     async def test_shared_history_has_its_own_bound(self):
         await self.discard("/dave/0")
         await self.discard("/shared/0", deleter=BOB)
-        await self.discard(*(f"/shared/{number}" for number in range(1, 6)))
-        await self.purge()
-        assert await self.trash() == ["/dave/0", "/shared/0", "/shared/2", "/shared/3", "/shared/4", "/shared/5"]
+        await self.discard(*(f"/shared/{number}" for number in range(1, 7)))
+        assert await self.trash() == ["/dave/0", "/shared/0", *(f"/shared/{number}" for number in range(2, 7))]
 
 
 class TestChangedGrants(AllowanceCase):
     """One purge job, whose count of the history dates from before a directory was shared."""
+
+    is_purgeable = True
 
     async def setUp(self):
         await super().setUp()
@@ -180,31 +174,43 @@ class TestChangedGrants(AllowanceCase):
         self.elapsed += 10
         await self.job.run()
 
+    def make_room(self, shortfall):
+        return self.job.make_room(shortfall)
+
     async def test_history_that_is_now_shared_costs_no_private_history(self):
-        await self.write("/dave/live", 100, DAVE)
         await self.purge()
+        await self.write("/dave/live", 100, DAVE)
         assert len(await self.trash()) == 4
 
     async def test_history_in_too_many_directories_to_check_is_counted_again(self):
         self.patch(history_pools, "_MAX_CHECKED", 2)
         await self.test_history_that_is_now_shared_costs_no_private_history()
 
-    async def test_nothing_is_purged_until_a_slow_count_is_repeated(self):
-        self.patch(Candidates, "refresh", lambda *_: False)
-        await self.write("/dave/live", 100, DAVE)
-        await self.purge()
+    async def test_nothing_is_purged_until_the_history_has_been_counted_again(self):
+        await self.refused(QuotaExceeded, self.write("/dave/live", 100, DAVE))
         assert len(await self.trash()) == 4
 
     async def test_history_that_is_now_shared_counts_against_that_bound(self):
-        await self.discard("/dave/d/3", "/dave/d/4")
         await self.purge()
-        assert await self.trash() == ["/dave/d/1", "/dave/d/2", "/dave/d/3", "/dave/d/4", "/dave/kept"]
+        await self.discard("/dave/d/3", "/dave/d/4", "/dave/d/5")
+        assert await self.trash() == [*(f"/dave/d/{number}" for number in range(1, 6)), "/dave/kept"]
 
 
 class TestProtection(AllowanceCase):
-    async def setUp(self):
-        await super().setUp()
-        self.context.quotas.protects_fresh_history = True
+    async def test_ransomware_in_a_full_home_is_rolled_back(self):
+        for number in range(20):
+            await self.write(f"/dave/{number}", 5, DAVE)
+        await self.advance(1)
+        before = self.now()
+        await self.advance(1)
+        for number in range(20):
+            await self.remove(f"/dave/{number}", DAVE)
+            await self.write(f"/dave/{number}.enc", 5, DAVE)
+        await self.advance(6 * DAY)
+        await self.purge()
+        await self.refused(QuotaExceeded, self.write("/dave/0.enc", 5, DAVE))
+        await self.filesystem.history.rollback(DAVE, "/dave", before)
+        assert (await self.trash(), await self.used("dave")) == ([], 200)
 
     async def test_a_write_is_refused_until_space_is_freed(self):
         await self.discard("/dave/0", "/dave/1", "/dave/2")
@@ -220,17 +226,34 @@ class TestProtection(AllowanceCase):
         await self.filesystem.history.purge(DAVE, "/dave/0")
         await self.write("/dave/new", 50, DAVE)
 
-    async def test_a_day_later_the_user_can_write_again(self):
-        for directory, count in (("/dave", 4), ("/shared", 5)):
-            await self.discard(*(f"{directory}/{number}" for number in range(count)))
-            await self.purge()
-            await self.refused(QuotaExceeded, self.write(f"{directory}/new", 1, DAVE))
-            await self.advance(DAY)
-            await self.purge()
-            await self.discard(f"{directory}/new", size=100)
-            await self.advance(DAY)
-            await self.filesystem.history.purge(DAVE, "/dave", recursive=True)
-            await self.purge()
+    async def test_the_user_can_write_again_once_the_history_has_expired(self):
+        await self.discard(*(f"/dave/{number}" for number in range(4)))
+        await self.advance(30 * DAY - 60)
+        await self.refused(QuotaExceeded, self.write("/dave/new", 1, DAVE))
+        await self.advance(120)
+        await self.write("/dave/new", 100, DAVE)
+
+    async def test_an_application_gets_its_own_space_back_but_not_that_of_the_person(self):
+        await self.discard("/dave/photo", size=100)
+        program = replace(DAVE, is_application=True)
+        await self.discard(*(f"/dave/{number}" for number in range(9)), writer=program, deleter=program)
+        assert await self.trash() == ["/dave/7", "/dave/8", "/dave/photo"]
+
+    @follows_advice("callfs.jobs.health.refusals", "check that no device", "raise the quota")
+    async def test_the_status_warns_first_and_a_purgeable_directory_ends_that(self):
+        await self.discard("/dave/0", "/dave/1", "/dave/2")
+        await self.purge()
+        assert await check_coming_refusals(self.context) == []
+        await self.discard("/dave/3", size=20)
+        await self.purge()
+        (finding,) = await check_coming_refusals(self.context)
+        assert finding.needs_action
+        assert "dave" in finding.text
+        assert "--purgeable" in (await self.refused(QuotaExceeded, self.write("/dave/new", 100, DAVE))).message
+        await self.filesystem.policies.change(DAVE, "/dave", PolicyChange(history=HistoryPolicy(purgeable=True)))
+        await self.purge()
+        assert await check_coming_refusals(self.context) == []
+        await self.write("/dave/new", 100, DAVE)
 
     async def test_history_that_the_user_cannot_purge_does_not_block_the_home(self):
         await self.discard(*(f"/shared/{number}" for number in range(4)))
@@ -246,8 +269,8 @@ class TestProtection(AllowanceCase):
 
 class TestOvershoot(AllowanceCase):
     async def test_restores_stop_at_twice_the_quota(self):
-        await self.discard("/dave/a/f", "/dave/b/f", "/dave/c/f", size=100)
-        await self.write("/dave/d/f", 100, DAVE)
+        await self.discard("/dave/a/f", "/dave/b/f", "/dave/c/f", size=100, writer=UNLIMITED)
+        await self.write("/dave/d/f", 100, UNLIMITED)
         await self.remove("/dave/d", DAVE)
         for name in "ab":
             await self.filesystem.history.restore(DAVE, f"/dave/{name}/f")
@@ -257,7 +280,7 @@ class TestOvershoot(AllowanceCase):
 
     async def test_concurrent_restores_take_turns(self):
         paths = [f"/dave/{name}" for name in "abcd"]
-        await self.discard(*paths, size=100)
+        await self.discard(*paths, size=100, writer=UNLIMITED)
         restores = [Deferred.fromCoroutine(self.filesystem.history.restore(DAVE, path)) for path in paths]
         assert sum(is_restored for is_restored, _ in await DeferredList(restores, consumeErrors=True)) == 2
 

@@ -86,16 +86,14 @@ class TestSpace(PurgeCase):
 
     async def test_nothing_is_purged_for_the_headroom_of_an_unadmitted_write(self):
         self.space = StoreSpace(MIB // 2 - 1, 0, MIB, MIB)
-        apply = SpaceRequests(self.purge.handle, reactor, 60, self.context.quotas).retrying(succeed)
+        apply = SpaceRequests(self.purge.handle, reactor, 60).retrying(succeed)
         with Unadmitted():
             await self.refused(AdmissionRequired, apply(SimpleNamespace(needs_space=True, principal=DAVE)))
         assert await self.items() == 15
 
     async def test_the_last_use_of_a_key_does_not_take_the_reserve(self):
         asked = []
-        requests = SpaceRequests(
-            lambda data: asked.append(data) or succeed(b"refused"), reactor, 60, self.context.quotas
-        )
+        requests = SpaceRequests(lambda data: asked.append(data) or succeed(b"refused"), reactor, 60)
         apply = requests.retrying(lambda _: fail(InsufficientStorage("full")))
         for count, attempt in enumerate((apply, recovering(apply))):
             await self.refused(InsufficientStorage, attempt(WriteRecords(at=0, lock="accounts", writes=())))
@@ -132,6 +130,8 @@ class TestSpace(PurgeCase):
 
 
 class TestQuota(AllowanceCase):
+    is_purgeable = True
+
     async def test_the_originals_of_a_nearly_full_home_stay_for_the_period(self):
         self.context.quotas.protected_seconds = 7 * DAY
         await self.discard("/dave/original", size=80)
@@ -139,11 +139,12 @@ class TestQuota(AllowanceCase):
         await self.advance(7 * DAY - 60)
         await self.purge()
         await self.remove("/dave/damaged", DAVE)
-        assert "last 7 days" in (await self.refused(QuotaExceeded, self.write("/dave/new", 80, DAVE))).message
+        assert (
+            "protect_history_for" in (await self.refused(QuotaExceeded, self.write("/dave/new", 80, DAVE))).message
+        )
         await self.advance(120)
-        await self.purge()
-        assert await self.trash() == ["/dave/damaged"]
         await self.write("/dave/new", 80, DAVE)
+        assert await self.trash() == ["/dave/damaged"]
 
     async def test_history_beyond_a_short_period_blocks_nothing(self):
         self.context.quotas.protected_seconds = 3600
@@ -177,7 +178,7 @@ class TestNodes(NodesCase):
     async def announce(self, node, seconds):
         context = self.context_of()
         settings = replace(context.settings, instance_id=node)
-        await announce_period(replace(context, settings=settings, quotas=QuotaSettings(False, seconds)))
+        await announce_period(replace(context, settings=settings, quotas=QuotaSettings(seconds)))
 
     async def test_the_longest_period_of_the_registered_nodes_applies(self):
         first, second = (each for each in self.nodes if each != NODE)

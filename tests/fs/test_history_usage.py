@@ -19,12 +19,14 @@ from tests.support.engine import ADMIN, ALICE, BOB
 
 
 class HistoryCase(QuotaCase):
+    is_purgeable = False
+
     async def setUp(self):
         await super().setUp()
         self.usage = self.filesystem.usage
         await self.filesystem.session(ALICE).create_directory("/firm")
         for path, policy in [
-            ("/", HistoryPolicy(3600, overwrites=True)),
+            ("/", HistoryPolicy(3600, overwrites=True, purgeable=self.is_purgeable)),
             ("/firm", HistoryPolicy(3600, firm=True)),
         ]:
             await self.store.apply(SetDirectory(at=self.now(), principal=ADMIN, path=path, history=policy))

@@ -18,6 +18,8 @@ from tests.support.engine import ADMIN, ALICE, BOB
 
 
 class TestLosses(AllowanceCase):
+    is_purgeable = True
+
     async def losses(self, path="/", principal=ADMIN):
         found, _ = await self.filesystem.history.losses(principal, path, recursive=True)
         return sorted((item.path, trace.size) for trace, item in found)
@@ -33,15 +35,12 @@ class TestLosses(AllowanceCase):
 
     async def test_a_quota_purge_is_named_to_those_who_could_have_restored_it(self):
         await self.discard(*(f"/dave/{number}" for number in range(6)))
-        await self.purge()
         assert await self.losses("/dave", DAVE) == [("/dave/0", 50), ("/dave/1", 50)]
         assert await self.losses("/", BOB) == []
-        assert await self.alarms() == [("quota_purge", True)]
+        assert await self.alarms() == [("", False)]
         assert "2 files (100 B)" in (await check_early_purges(self.store, self.now()))[0].text
         await self.advance(3 * DAY + 1)
         assert await self.alarms() == []
-        await self.purge()
-        assert await self.alarms() == [("", False)]
 
     async def test_entries_of_a_tree_keep_their_privacy(self):
         for path in ("/shared/t/open", "/shared/t/closed/f"):
@@ -67,16 +66,13 @@ class TestLosses(AllowanceCase):
         "callfs.jobs.health.early_purges",
         "--acknowledge",
         "list the losses",
-        "add space",
-        "raise the quota",
         "check the disks",
     )
     async def test_an_acknowledged_purge_is_no_alarm_until_the_next(self):
-        for name in ("disk", "metadata", "quota", "lost") * 2:
+        for _ in range(2):
             await self.advance(1)
             await self.write("/d/f", 3)
-            cause = {"shortage": None, "reason": PurgeReason.LOST} if name == "lost" else {"shortage": name}
-            await self.destroy((await self.remove("/d/f")).hidden_path, **cause)
+            await self.destroy((await self.remove("/d/f")).hidden_path, shortage=None, reason=PurgeReason.LOST)
             (found,) = (each for each in await check_early_purges(self.store, self.now()) if each.needs_action)
             await acknowledge(self.filesystem.context, found.next_step.partition("--acknowledge ")[2])
             assert set(await self.alarms()) == {("", False)}

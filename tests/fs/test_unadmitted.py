@@ -5,11 +5,12 @@ from dataclasses import replace
 from functools import partial
 
 import msgspec
+from msgspec import msgpack
 from twisted.internet import reactor
 from twisted.internet.defer import fail, succeed
 
 from callfs.errors import InsufficientStorage, PermissionDenied, QuotaExceeded
-from callfs.jobs.purge.space_requests import Resource, Verdict
+from callfs.jobs.purge.space_requests import Resource, SpaceRequest, Verdict
 from callfs.model import INLINE, Quota
 from callfs.runtime.unadmitted import Unadmitted, may_reclaim
 from callfs.storage.settings import EngineSettings
@@ -31,8 +32,8 @@ class TestFullStorage(HistoryCase):
         await self.send(ALICE, bytes(100), "/other")  # the last measurement of the disk shows ample space
         await self.filesystem.usage.of_user(ALICE, ALICE.user)  # quotas apply once the totals have been counted
 
-    def purge(self, _request):
-        self.purges += 1
+    def purge(self, request):
+        self.purges += msgpack.decode(request, type=SpaceRequest).resource is not Resource.HEADROOM_CHECK
         self.disk.space.min_free_bytes = 0
         return succeed(Verdict.GRANTED.value)
 

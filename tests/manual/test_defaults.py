@@ -41,6 +41,8 @@ SAFE = {
     "SFTP's chmod opens a private file": False,
     "the days in the trash": 7,
     "a deleted file is in the trash": True,
+    "an overwritten file outside homes and shares has a version": True,
+    "a full disk purges a person's history": False,
     "the upload limit": 5 << 40,
 }
 
@@ -115,7 +117,7 @@ def set_up(machine):
         "--certificate self-signed --password-file - --no-backup --sftp"
     )
     url, ca_file = "https://files.example.org:8443", "/etc/callfs/self-signed.crt"
-    return Node(machine, CONFIG, url, ca_file, choices=["limits.protect_fresh_history"])
+    return Node(machine, CONFIG, url, ca_file)
 
 
 def export(variables):
@@ -153,6 +155,7 @@ def call(client, method, target, body):
 def safety_properties(node):
     owner = node.owner
     owner.stored("/docs/tax.pdf")
+    assert owner.put("/docs/tax.pdf", b"corrected").status < 300
     keys = {name: call(owner, "POST", "/v1/users", {"user": name})["key"] for name in ("ann", "bob")}
     ann, bob = map(node.client, keys.values())
     assert owner.patch(owner.made("/team"), mode="0700").status == 200
@@ -183,6 +186,10 @@ def safety_properties(node):
         "SFTP's chmod opens a private file": bob.get("/team/private").status == 200,
         "the days in the trash": owner.request("GET", "/v1/policy/").json()["history"]["keep"] / 86400,
         "a deleted file is in the trash": b"/team/deleted" in history.body,
+        "an overwritten file outside homes and shares has a version": (
+            b'"overwritten"' in owner.request("GET", "/v1/history/docs/tax.pdf").body
+        ),
+        "a full disk purges a person's history": owner.request("GET", "/v1/policy/").json()["history"]["purgeable"],
         "the upload limit": int(bob.request("OPTIONS", "/v1/uploads")["Tus-Max-Size"]),
     }
 

@@ -1,9 +1,7 @@
 """The registration of tests which show that a finding ends when the owner follows its advice."""
 
-from callfs.cli.setup.settings import changed_history
-
-SETUP_HISTORY = changed_history({}, 3653 * 86400)
-"""The history policy of a new server after ``callfs setup``."""
+SETUP_HISTORY = {"keep": 7 * 86400, "overwrites": True}
+"""The default history policy."""
 
 
 def follows_advice(module, *pieces):

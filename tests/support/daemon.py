@@ -32,6 +32,10 @@ more processes. Not in their files, because the previous release may not know a 
 """
 USERS = ("alice", "bob", "carol")
 ADMINS = ("carol",)
+WITHOUT_HISTORY = {"CALLFS_METADATA_STORE__INITIAL_KEEP": "0"}
+"""Many tests expect a deletion to remove a blob. Only this former setting turns the history off from the start."""
+WITH_HISTORY = {"metadata_store": {"initial_keep": "7d"}}
+"""The settings with which a :class:`Daemon` has the default history."""
 
 
 def merged(base: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
@@ -142,9 +146,9 @@ class Daemon:
                 "single_use_link_secret": self.link_secret,
             },
             "metrics": {"listen_addr": f"{self.host}:{self.metrics_port}"},
-            # Many tests examine the blob of a small file, or expect a deletion to remove it.
+            # Many tests examine the blob of a small file.
             "backend": {"localfs_root_path": str(self.root), "inline_max_size": 0},
-            "metadata_store": {"sqlite_path": str(self.database), "initial_keep": 0},
+            "metadata_store": {"sqlite_path": str(self.database)},
             "instance_discovery": {"instance_id": "node-1"},
         }
 
@@ -233,13 +237,14 @@ class Daemon:
         assert not self.running
         command = [*self.wrapper, *(launcher or self.launcher), "-c", str(self.config_path)]
         alone = {} if "workers" in self.settings["server"] else ONE_PROCESS
+        history = {} if "initial_keep" in self.settings["metadata_store"] else WITHOUT_HISTORY
         with self.log_path.open("ab") as log:
             self.process = begin(
                 command,
                 stdout=log.fileno(),
                 stderr=log.fileno(),
                 folder=self.folder,
-                environment=child_environment({**alone, **self.environment}),
+                environment=child_environment({**alone, **history, **self.environment}),
                 fresh=self.fresh,
             )
         return self

@@ -81,7 +81,7 @@ def sweep(kind=Sweep, **parts):
 
 
 def space_requests(request, clock, timeout_seconds):
-    return SpaceRequests(request, clock, timeout_seconds, QuotaSettings())
+    return SpaceRequests(request, clock, timeout_seconds)
 
 
 def metadata_state(directory, **parts):

@@ -27,7 +27,6 @@ CASES = {
     },
     "DiskNotWritable": {"callfs_disk_writable": (ON, OFF)},
     "DiskFillsUp": {"callfs_disk_free_bytes": ("9000-1x400", "900-1x400")},
-    "HistoryPurgedEarly": {'callfs_history_purged_early_bytes_total reason="disk"': (ON, RISING)},
     "HistoryPurgePaused": {"callfs_history_purge_paused": (OFF, ON)},
     "SweepAlarm": {"callfs_sweep_alarm": (OFF, ON)},
     "JobOverdue": {"callfs_job_overdue": (OFF, ON)},

@@ -90,8 +90,7 @@ def _check_sharing(_context: click.Context, _parameter: click.Parameter, value: 
 @click.option(
     "--protect-history-for",
     type=Duration("1s", f"{MAX_RETENTION_DAYS}d", off="0", needs_unit=True, is_long=True),
-    help="Refuse writes instead of purging history up to this age for a full disk or quota. 7d is recommended; "
-    "0 turns it off.",
+    help="Also refuse writes instead of purging an application's history up to this age; 0 turns it off.",
 )
 @click.option("--encrypt", is_flag=True, help="Encrypt new and existing files, and the backups.")
 @click.option(
@@ -165,8 +164,7 @@ def setup(**given: Any) -> None:
     Install the service, and set it up for other people: HTTPS, the administrator's password and nightly backups.
 
     Run the command as root. It asks for the answers that no option gives, and shows its changes before it makes
-    them. It also keeps versions of overwritten files, and saves the administrator's login. Protected history and
-    encryption are off unless you choose them. If / has no retention period, it gets one of a week.
+    them. It also saves the administrator's login. Encryption is off unless you choose it.
 
     The self-contained file and a virtual environment first install the users, the directories, the systemd units
     and /usr/local/bin/callfs. A newer version upgrades them and restarts the service. If a self-contained file

@@ -41,8 +41,8 @@ class Installation:
 
     :param content: the bytes of the configuration file.
     :param config: the configuration as the service loads it, with its environment instead of this command's.
-    :param history: the root's history policy, or ``None`` if the node does not respond with that configuration.
-    :param has_password: whether the administrator has a password, or ``None`` in the same case.
+    :param has_password: whether the administrator has a password, or ``None`` if the node does not respond with
+        that configuration.
     :param is_current: whether the node responds, and shows that it has loaded that configuration.
     """
 
@@ -54,7 +54,6 @@ class Installation:
     content: bytes
     config: Config
     administrator: str
-    history: Mapping[str, int | bool] | None
     has_password: bool | None
     is_current: bool
 
@@ -189,10 +188,10 @@ def inspect(given_file: Path | None) -> Installation:
         account = pwd.getpwnam(service.user)
     except KeyError:
         raise CommandFailed(f"the service's user {service.user} does not exist; create it") from None
-    history, has_password, is_current = None, None, False
+    has_password, is_current = None, False
     if service.is_running:
         with suppress(CallFSError), local_client(config) as client:
-            history, has_password = client.policy("/").history, client.login_of(names[0]).has_password
+            has_password = client.login_of(names[0]).has_password
             is_current = is_in_effect(config)
     return Installation(
         service=service,
@@ -203,7 +202,6 @@ def inspect(given_file: Path | None) -> Installation:
         content=content,
         config=config,
         administrator=names[0],
-        history=history,
         has_password=names[0] == config.auth.root_user or has_password,
         is_current=is_current,
     )

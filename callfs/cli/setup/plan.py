@@ -33,7 +33,7 @@ from callfs.cli.setup.installation import Installation, is_password, local_clien
 from callfs.cli.setup.listener import VERIFIABLE_KEYS, is_in_effect
 from callfs.cli.setup.logins import LoginStore, login_stores
 from callfs.cli.setup.questions import is_good_self_signed
-from callfs.cli.setup.settings import SELF_SIGNED, Answers, changed_history, changed_settings
+from callfs.cli.setup.settings import SELF_SIGNED, Answers, changed_settings
 from callfs.cli.setup.step import Step
 from callfs.cli.setup.systemd import BACKUP, DROP_IN, SERVICE, TIMER, systemctl
 from callfs.client import CallFSError
@@ -380,18 +380,10 @@ class Plan:
         before, password = self._before, self._answers.password
         if not before.service.is_enabled:
             yield Step("Start the service at boot", partial(systemctl, "enable", SERVICE))
-        lacks_versions = changed_history(before.history or {}, self.config.limits.max_retention)
-        if lacks_versions and not self._answers.is_restore:
-            yield Step("Keep versions of overwritten files", self._keep_versions)
         if password is not None and not (
             before.has_password and is_password(before.config, before.administrator, password)
         ):
             yield Step(f"Set the password of {before.administrator}", partial(self._set_password, password))
-
-    def _keep_versions(self) -> None:
-        with local_client(self.config) as client:
-            if fields := changed_history(client.policy("/").history, self.config.limits.max_retention):
-                client.set_policy("/", history=fields)
 
     def _set_password(self, password: str) -> None:
         with local_client(self.config) as client:

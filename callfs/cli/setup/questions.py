@@ -18,7 +18,6 @@ from callfs.cli.setup.options import Options
 from callfs.cli.setup.prompts import NONE, Prompter, complain, until_valid
 from callfs.cli.setup.settings import (
     ACME,
-    DEFAULT_KEEP_SECONDS,
     FILES,
     HTTPS_PORT,
     LOOPBACK,
@@ -48,9 +47,6 @@ The certificate can be:
   {SELF_SIGNED}  for a private network. Each device must be told to trust it.
   {FILES}        a certificate and a key that you already have.
   {PROXY}        that of a reverse proxy on this machine, such as Caddy or nginx."""
-_PROTECTION = """\
-Protected history is recommended: a device that overwrites everything then cannot push the originals out. In
-return, a full disk or quota refuses writes, and deleted files free their space only after a week."""
 _ENCRYPTION = """\
 Encryption protects the content of files if a disk or a backup is stolen without the key file. If the key file and
 its saved copy are lost, so are all files and backups."""
@@ -94,7 +90,7 @@ class Interview:
         answers = replace(self._listener(present_host(self._config)), password=self._password())
         directory = self._own_backup_directory()
         answers = replace(answers, backup_directory=directory)
-        answers = replace(answers, protected_seconds=self._protected_seconds(), keys=self._keys(directory))
+        answers = replace(answers, protected_seconds=self._options.protect_history_for, keys=self._keys(directory))
         answers = self._with_repository(self._with_secrets(answers))
         return replace(answers, services=self._services(self._config, answers.certificate == PROXY))
 
@@ -123,7 +119,7 @@ class Interview:
         return replace(
             answers,
             backup_directory=backup_directory,
-            protected_seconds=self._protected_seconds(),
+            protected_seconds=self._options.protect_history_for,
             services=self._services(restored, has_proxy),
             is_restore=True,
         )
@@ -282,14 +278,6 @@ class Interview:
         given = NONE if self._options.no_backup else self._options.backup_dir
         question = f"Directory for nightly backups, on another disk (or {NONE})"
         return self._ask(question, "--backup-dir DIR or --no-backup", given, present, check)
-
-    def _protected_seconds(self) -> float | None:
-        if (given := self._options.protect_history_for) is not None:
-            return given
-        if self._config.limits.protect_history_for is not None or not self._may_offer:
-            return None
-        click.echo(_PROTECTION, err=True)
-        return DEFAULT_KEEP_SECONDS if self._confirm("Protect the history for seven days?", True) else 0
 
     def _keys(self, backup_directory: Path | None) -> tuple[Path, Path] | None:
         options = self._options

@@ -15,7 +15,6 @@ from callfs.runtime.quantities import text_from_seconds
 ACME, SELF_SIGNED, FILES, PROXY = "acme", "self-signed", "files", "proxy"
 HTTPS_PORT, PROXIED_PORT, SFTP_PORT, S3_PORT = 443, 8443, 2022, 9000
 LOOPBACK = "127.0.0.1"
-DEFAULT_KEEP_SECONDS = 7 * 86_400
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -37,7 +36,7 @@ class Answers:
     :param drops_recovery_key: whether the store's key replaces that of the recovery file from now on.
     :param repository: the off-site repository, or ``None`` for none.
     :param repository_exists: whether it has been created, or ``None`` if it is saved already and was not examined.
-    :param is_restore: whether the store has just been restored, and keeps its policies.
+    :param is_restore: whether the store has just been restored.
     :param expects_damage: whether that restore was incomplete. Backups fail while some content is lost.
     """
 
@@ -106,7 +105,6 @@ def changed_settings(config: Config, answers: Answers) -> dict[str, Any]:
         wanted |= _listener_settings(config, answers)
         if answers.keys is not None:
             wanted["encryption.key_file"] = answers.keys[0]
-        wanted["limits.protect_fresh_history"] = True
     wanted |= answers.services
     present, defaults = dict(config.items()), dict(Config().items())
     changed = {key: value for key, value in wanted.items() if value != present[key]}
@@ -158,11 +156,3 @@ def _proxy_settings(config: Config, host: str) -> dict[str, Any]:
 
 def _url(host: str, port: int) -> str:
     return f"https://{HostPort(host, port)}".removesuffix(f":{HTTPS_PORT}")
-
-
-def changed_history(history: Mapping[str, int | bool], max_keep_seconds: float) -> dict[str, int | bool]:
-    """Return the fields that make a history policy keep overwritten files. An existing period stays."""
-    changed: dict[str, int | bool] = {} if history.get("overwrites") else {"overwrites": True}
-    if not history.get("keep") and (keep := int(min(DEFAULT_KEEP_SECONDS, max_keep_seconds))):
-        changed["keep"] = keep
-    return changed

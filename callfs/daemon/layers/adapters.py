@@ -90,10 +90,8 @@ def build_adapters(config: Config, runtime: Runtime, failed: Callable[[str], Non
     reactor, processes, pools, metrics = runtime.reactor, runtime.processes, runtime.pools, runtime.metrics
     keyring = Keyring(path=config.encryption.key_file)
     internal_secrets = encode_secrets(config.auth.internal_proxy_secret)
-    quotas = QuotaSettings(
-        config.limits.protect_fresh_history, config.limits.protect_history_for or 0, config.auth.single_key_users()
-    )
-    space_requests, reclaimer = build_space_guards(config, reactor, processes, quotas, lambda: jobs().early_purge)
+    quotas = QuotaSettings(config.limits.protect_history_for or 0, config.auth.single_key_users())
+    space_requests, reclaimer = build_space_guards(config, reactor, processes, lambda: jobs().early_purge)
     rewind_guard = _build_rewind_guard(jobs)
 
     disk = build_local_disk(

@@ -53,6 +53,7 @@ from callfs.jobs.stored_alarms import CorruptionAlarm
 from callfs.jobs.usage import UsageJob
 from callfs.jobs.webhooks import DeliveryContext, Dispatcher
 from callfs.metadata.server_store import ServerStore
+from callfs.migrations.history import HistoryUpgrade
 from callfs.migrations.links import LinkPrivacyJob
 from callfs.runtime.threads import WorkerThread
 from callfs.storage.context import StorageContext
@@ -141,6 +142,8 @@ def build_jobs(
     trimmer, dispatcher = _add_feed_jobs(jobs, config, storage, files)
     early_purge = _add_cleanup_jobs(jobs, config, runtime, adapters, storage, files, trimmer, cache_keeper)
     eraser = _add_erase_jobs(jobs, config, adapters, storage, files, bucket_holds, cache_keeper)
+    history_upgrade = HistoryUpgrade(storage, files.filesystem.policies, config.default_keep_seconds)
+    jobs.add("the upgrade of the history policy", history_upgrade)
     return Jobs(
         jobs=jobs,
         clock_watch=clock_watch,
@@ -160,6 +163,7 @@ def build_jobs(
         notifier=notifier,
         dispatcher=dispatcher,
         early_purge=early_purge,
+        history_upgrade=history_upgrade,
         cache_keeper=cache_keeper,
         cache_tracker=cache_tracker,
         eraser=eraser,

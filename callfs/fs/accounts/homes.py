@@ -7,7 +7,7 @@ from callfs.fs.grants import change_grants
 from callfs.fs.namespace import set_attributes
 from callfs.grants import USER, settings_of
 from callfs.metadata.commands import AttributeChanges, CreateDirectory, SetDirectory, Written
-from callfs.metadata.history.policy import HistoryPolicy, own_history
+from callfs.metadata.history.policy import NO_HISTORY, HistoryPolicy, is_purgeable, own_history, rule_of
 from callfs.model import DIRECTORY_MODE, INTERNAL_USER, NO_PRECONDITIONS, ROOT_USER, Level, Principal
 
 _CLOSED = 0o700
@@ -24,14 +24,22 @@ async def create_home(context: FileContext, name: str) -> tuple[str | None, str 
         if owner != name:
             raise Conflict(f"{path} belongs to {owner}")
         await change_grants(context, _ROOT, path, {USER + name: Level.MANAGE})
-        if own_history(home).overwrites is None:
-            history = HistoryPolicy(overwrites=True)
-            await context.metadata.apply(
-                SetDirectory(at=context.now(), principal=_ROOT, path=path, history=history)
-            )
+        await _keep_versions(context, path)
     except CallFSError as error:
         return None, f"{name} has no home directory: {error.message}"
     return path, None
+
+
+async def _keep_versions(context: FileContext, path: str) -> None:
+    """Make a home keep its versions, even if the rest of the tree does not."""
+    chain, now = await context.metadata.get_chain(path), context.now()
+    own = own_history(chain[-1])
+    history = HistoryPolicy(
+        overwrites=True if own.overwrites is None and not rule_of(chain, now).overwrites else None,
+        purgeable=False if own.purgeable is None and is_purgeable(chain) else None,
+    )
+    if history != NO_HISTORY:
+        await context.metadata.apply(SetDirectory(at=now, principal=_ROOT, path=path, history=history))
 
 
 async def _prepare_parent(context: FileContext) -> None:

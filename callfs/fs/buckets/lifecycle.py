@@ -145,7 +145,7 @@ class Lifecycles:
         users = self._context.users
         is_same = lifecycle.account_id in (None, await users.account_id(lifecycle.user))
         principal = await users.resolve(lifecycle.user, lifecycle.key_id) if is_same else None
-        return None if principal is None else replace(principal, via="job")
+        return None if principal is None else replace(principal, via="job", is_application=True)
 
     def cached_rules(self, path: str) -> Sequence[Rule] | None:
         """Return the result of :meth:`recent_rules`, or ``None`` if that needs a lookup."""

@@ -33,6 +33,7 @@ from callfs.fs.types import OpenFile
 from callfs.metadata.commands import Purge, PurgeReason
 from callfs.metadata.history.access import access_to_item
 from callfs.metadata.history.authors import Actor
+from callfs.metadata.history.giving_way import all_gives_way
 from callfs.metadata.history.items import HISTORY_KINDS, Kind, unfinished_path
 from callfs.metadata.history.periods import NEVER
 from callfs.metadata.history.policy import SECOND
@@ -166,14 +167,15 @@ class History:
         period = item.retained.expires_at - item.retained.at
         if item.is_firm or 0 < period <= self._context.quotas.protected_seconds * SECOND:
             return ()
-        if principal.quota is not None:
-            return "disk", "quota"
-        directory = item.path if item.inode.is_directory else paths.parent(item.path)
         try:
-            chain = await self._context.metadata.get_chain(directory)
+            directories = await self._context.metadata.get_chain(paths.parent(item.path))
         except CallFSError:
             return "disk", "quota"  # the deletion has succeeded, and must be reported as such
-        has_quota = any(has_child_quota(each) and each.path != directory for each in chain)
+        if item.inode.is_directory:
+            directories = (*directories, item.inode)
+        if not principal.is_application and not all_gives_way(directories, item.retained.expires_at):
+            return ()
+        has_quota = principal.quota is not None or any(map(has_child_quota, directories[:-1]))
         return ("disk", "quota") if has_quota else ("disk",)
 
     async def first_items(self, principal: Principal, path: str, limit: int) -> ItemPage:

@@ -34,4 +34,4 @@ async def acknowledge(context: StorageContext, alarm: str) -> None:
     elif alarm == refused_changes.ALARM:
         await refused_changes.acknowledge_refused_changes(context.metadata, context.now())
     else:
-        await acknowledge_purges(context.metadata, alarm.removesuffix("_purge"), context.now())
+        await acknowledge_purges(context.metadata, context.now())

@@ -32,7 +32,7 @@ from callfs.jobs.health.early_purges import check_early_purges
 from callfs.jobs.health.last_backup import LastBackup
 from callfs.jobs.health.overload import TooManyConnections, refuses_connections
 from callfs.jobs.health.planned import excuse_catch_up, excuse_stop
-from callfs.jobs.health.refusals import check_refusals
+from callfs.jobs.health.refusals import check_coming_refusals, check_refusals
 from callfs.jobs.health.refused_changes import check_refused_changes
 from callfs.jobs.health.rejected_members import explain_rejected
 from callfs.jobs.health.store import (
@@ -352,7 +352,7 @@ class Inspector:
         context = self._context
         found = await self._retention.check() + await read_alarm(context, CORRUPTION, CORRUPTION_SECONDS)
         found += await check_early_purges(context.metadata, context.now())
-        found += await check_refusals(context)
+        found += await check_refusals(context) + await check_coming_refusals(context)
         found += await check_refused_changes(context.metadata)
         found += await check_sync_targets(context)
         if stored := await read_stored_backups(context.metadata):

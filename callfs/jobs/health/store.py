@@ -12,7 +12,7 @@ from callfs.fs.usage.reader import Accuracy, UsageReader
 from callfs.ids import key_number
 from callfs.jobs.health.coverage import BucketUse
 from callfs.jobs.redundancy.status import Survey
-from callfs.metadata.history.policy import own_history, rule_of
+from callfs.metadata.history.policy import is_purgeable, own_history, rule_of
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.policy import own_policy
 from callfs.metadata.storage.stored import S3
@@ -117,12 +117,17 @@ async def describe_history(store: IMetadataStore, clock: IReactorTime, now: int)
                 size if reading.accuracy is Accuracy.CURRENT else "being counted",
             )
         )
-    if not rule_of(await store.get_chain(ROOT), now).keep:
+    root = await store.get_chain(ROOT)
+    if not rule_of(root, now).keep:
         scope = ", except in directories with their own policy" if found else ""
         step = "to keep them, run callfs policy set / --keep 7d"
         found.append(
             Finding(Code.HISTORY_DISABLED, about(Kind.HISTORY), f"deleted files are not kept{scope}", step)
         )
+    elif is_purgeable(root):
+        text = "a full disk or quota purges everybody's history, except in directories with their own policy"
+        step = "to refuse writes instead, run callfs policy set / --no-purgeable"
+        found.append(Finding(Code.HISTORY_UNPROTECTED, about(Kind.HISTORY), text, step))
     return found
 
 

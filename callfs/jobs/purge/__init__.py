@@ -1,11 +1,12 @@
 """
-The early purge, which destroys ordinary history before it expires if space is short.
+The early purge, which destroys the history that gives way before it expires, if space is short.
 
 - ``early_purge``: the service
 - ``disk_purge``, ``store_purge``, ``quota_purge``: its rules for a disk, the metadata store and quotas
 - ``child_purge``: its rule for the subdirectories that have a child quota
 - ``trace_purge``: merges the traces of moves and purges that take too much space
 - ``candidates``: finds the files for them
+- ``rules``: tells which of them give way
 - ``bursts``: finds the versions that go first
 - ``history_pools``: finds the part of the history that a quota applies to
 - ``evacuation``: moves those files to other nodes instead, if possible

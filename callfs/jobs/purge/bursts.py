@@ -139,6 +139,11 @@ class _Found(NamedTuple):
     path: str
     retained_at: int
     weight: int
+    gives_way: bool
+
+    def is_protected(self, at: int) -> bool:
+        """Return whether only thinning can purge it, if the items after a time are protected."""
+        return self.retained_at > at or not self.gives_way
 
 
 class SurplusVersions:
@@ -149,12 +154,19 @@ class SurplusVersions:
     backward through the *gap*, because the burst that has used up the space is probably recent.
 
     :param weigh: returns how much of the short resource the purge of an item would free.
+    :param gives_way: returns whether a shortage may purge an item even if it is no surplus.
     :ivar is_cut_short: whether the last search ran out of time, so that more surplus may exist.
     """
 
-    def __init__(self, context: StorageContext, weigh: Callable[[Inode], Awaitable[int]]) -> None:
+    def __init__(
+        self,
+        context: StorageContext,
+        weigh: Callable[[Inode], Awaitable[int]],
+        gives_way: Callable[[Inode], Awaitable[bool]],
+    ) -> None:
         self._context = context
         self._weigh = weigh
+        self._gives_way = gives_way
         self.start_over()
 
     def start_over(self) -> None:
@@ -184,7 +196,7 @@ class SurplusVersions:
         checked = list[_Found]()
         while self._found and wanted > 0:
             found = self._found.popleft()
-            if found.retained_at <= at:
+            if not found.is_protected(at):
                 checked.append(found)
             elif await self._context.metadata.get(found.path) is not None:
                 checked.append(found)
@@ -192,11 +204,11 @@ class SurplusVersions:
         self._found.extendleft(reversed(checked))
 
     def _known_weight(self, at: int) -> int:
-        return sum(each.weight for each in self._found if each.retained_at > at)
+        return sum(each.weight for each in self._found if each.is_protected(at))
 
     async def weight_after(self, at: int, wanted: int, seconds: float) -> int:
         """
-        Return the weight of the surplus that was retained after a time. The count may end at ``wanted``.
+        Return the weight of the surplus that is protected, or newer than a time. It may stop at ``wanted``.
 
         :param seconds: the time after which the search pauses. The result then omits what later calls will find.
         """
@@ -217,7 +229,7 @@ class SurplusVersions:
             return True
         async with aclosing(self._search()) as search:
             async for found in search:
-                if found is not None and found.retained_at > at:
+                if found is not None and found.is_protected(at):
                     weight += found.weight
                 if weight >= wanted or len(self._found) >= _MAX_FOUND:
                     break
@@ -292,5 +304,5 @@ class SurplusVersions:
             self._undecided.append(item)
         if verdict is not _Verdict.SURPLUS:
             return None
-        self._found.append(_Found(item.path, retained_at, weight))
+        self._found.append(_Found(item.path, retained_at, weight, await self._gives_way(item)))
         return self._found[-1]

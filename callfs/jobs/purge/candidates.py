@@ -1,5 +1,6 @@
 """
 Finds, counts and purges the files of the ordinary history whose purge would relieve one shortage.
+Every shortage uses this class, which passes over the files that do not give way.
 
 A purge takes the oldest files of the largest *holders*, the users who wrote them. It spares a user who holds less
 than half as much as the largest, so that one user's churn does not destroy the history of the others. Unfinished
@@ -10,6 +11,7 @@ Unfinished uploads were never the content of a file, and are not protected. Neit
 
 Each scan resumes where it stopped, so repeated calls read only new items. A scan misses what changes behind it,
 such as a piece that moves to this node. The scans therefore start over at times, and less often if they are slow.
+They skip the oldest items as far as none of them gives way, so that a long history of persons delays no write.
 """
 
 from collections import Counter
@@ -23,6 +25,7 @@ from twisted.logger import Logger
 from callfs.fs.history_protection import purgeable_until
 from callfs.jobs.purge.bursts import SurplusVersions
 from callfs.jobs.purge.pacing import Interrupted
+from callfs.jobs.purge.rules import PurgeRules
 from callfs.jobs.purge.space_requests import MAX_WAIT_FRACTION
 from callfs.metadata.commands import MAX_PURGE_PATHS, Destroyed, Purge, PurgeReason
 from callfs.metadata.history.early_purges import BURST
@@ -48,6 +51,8 @@ _SETTLED = microseconds(2)
 Commands can commit out of order, so every call reads the items younger than this again. A longer time would make a
 busy node read each item many times. An item that commits later still is found when the scans start over.
 """
+_SURELY_SETTLED = microseconds(600)
+"""The age from which scans may skip items even after they start over."""
 _TRACE_BYTES = 1024
 """An estimate of the named trace that a thinned version leaves in the metadata store."""
 _PAGE_SIZE = 200
@@ -93,6 +98,7 @@ class _Scan:
     :param positions: the last visited position in later items, by version.
     :param weight: the weight of the visited entries. ``by_holder`` divides it.
     :param shared: their further space, which a purge would not free.
+    :param weighs_all: whether the entries that do not give way have a weight too.
     """
 
     after: str = ""
@@ -100,6 +106,7 @@ class _Scan:
     weight: int = 0
     by_holder: Counter[str] = field(default_factory=Counter)
     shared: int = 0
+    weighs_all: bool = False
 
     def add(self, item: Inode, position: str, inode: Inode, size: int, shared: int) -> _Entry:
         """Count an entry, and return it."""
@@ -158,12 +165,22 @@ class Candidates:
         self._reason = reason
         self._weigh = weigh
         self._unreported_files = self._unreported_bytes = 0
-        self._surplus = SurplusVersions(context, self._weigh_item)
+        self._rules = PurgeRules(context)
+        self._surplus = SurplusVersions(context, self._weigh_item, lambda item: self._rules.gives_way(item, item))
+        self._start_from_oldest()
+
+    def _start_from_oldest(self) -> None:
+        self._kept_until = ""
+        """The version up to which no item gives way."""
+        self._kept_since_seconds = self._context.clock.seconds()
         self._restart()
 
     def _restart(self) -> None:
-        self._counted, self._purged, self._offered = _Scan(), _Scan(), _Scan()
-        self._with_protected = _Scan()
+        if self._context.clock.seconds() >= self._kept_since_seconds + _AGE_LIMIT_SECONDS:
+            self._kept_until, self._kept_since_seconds = "", self._context.clock.seconds()
+        self._rules.forget()
+        self._counted, self._purged = _Scan(self._kept_until), _Scan(self._kept_until)
+        self._offered, self._with_protected = _Scan(weighs_all=True), _Scan(weighs_all=True)
         self._surplus.start_over_if_cheap()
         self._spared: set[str] = set()
         """The holders whose files the scan of the purge passes over."""
@@ -177,7 +194,11 @@ class Candidates:
         return self._counted.shared
 
     async def unoffered(self) -> AsyncIterator[tuple[Inode, Inode, int]]:
-        """Yield the item, inode and weight of the entries that no call has yielded since the scans started over."""
+        """
+        Yield the item, inode and weight of the entries that no call has yielded since the scans started over.
+
+        They include those that do not give way.
+        """
         async for entry in self._advance(self._offered):
             yield entry.item, entry.inode, entry.weight
 
@@ -189,10 +210,13 @@ class Candidates:
         return is_due
 
     async def _read_protection(self) -> None:
-        """Update the time after which items are protected, and start over if the scans may have passed it."""
+        """Update the time after which items are protected, and start over if the scans may be wrong."""
         previous = self._until_at
         self._until_at = await purgeable_until(self._context) if self._is_protectable else NEVER
-        if self._until_at < previous:
+        if await self._rules.have_changed():
+            self._surplus.start_over()
+            self._start_from_oldest()
+        elif self._until_at < previous:
             self._restart()
 
     async def count(self) -> bool:
@@ -214,28 +238,30 @@ class Candidates:
         await self._read_protection()
         if await self._older_suffice(wanted):
             return True
-        if self._until_at == NEVER:
-            return False
         recent = sum(
             [each.weight async for each in self._unfinished() if retained_of(each.item).at > self._until_at]
         )
         recent += await self._surplus_after(self._until_at, wanted - recent)
         if recent > 0 and await self._older_suffice(wanted - recent):
             return True
-        self._check_search_finished()
+        if self._surplus.is_cut_short:
+            raise Interrupted
         return False
 
     async def is_held_back(self, wanted: int) -> bool:
-        """Return whether the weight reaches ``wanted`` only together with the protected history."""
+        """Return whether the weight reaches ``wanted`` only together with the history that must stay."""
         await self._read_protection()
-        if self._until_at == NEVER or await self._older_suffice(wanted):
+        if await self._older_suffice(wanted):
             return False
         return await self._reaches(self._with_protected, wanted, NEVER)
 
     async def _older_suffice(self, wanted: int) -> bool:
         if await self._reaches(self._counted, wanted, self._until_at):
             # The count includes items that have since expired or been restored.
-            recount = _Scan() if self._spared else _Scan(self._purged.after, dict(self._purged.positions))
+            after, positions = (
+                (self._kept_until, {}) if self._spared else (self._purged.after, self._purged.positions)
+            )
+            recount = _Scan(after, dict(positions))
             if await self._reaches(recount, wanted, self._until_at):
                 return True
             self._counted = recount
@@ -249,42 +275,23 @@ class Candidates:
                     break
         return scan.weight >= wanted
 
-    async def purge(self, wanted: int, until_at: int = NEVER) -> int | None:
+    async def purge(self, wanted: int) -> int | None:
         """
         Purge files until their weight reaches ``wanted``, but only for a short time.
 
-        :param until_at: the time after which retained items are spared.
         :return: the purged weight, or ``None`` if the history has no more such files.
         """
-        if self._reason != "quota" and (weight := await self._purge_unfinished(wanted)):
+        if weight := await self._purge_unfinished(wanted):
             return weight
         await self._read_protection()
-        # History may exceed a quota while all of it is spared. That alone is no reason to thin it.
-        if self._reason == "quota" and not await self._has_purgeable(min(until_at, self._until_at)):
-            return None
         if (thinned := await self._thin(wanted)) is not None:
             return thinned
-        return await self._purge_oldest(wanted, until_at)
-
-    async def purge_oldest(self, wanted: int) -> int | None:
-        """Like :meth:`purge`, but take only the oldest unprotected files."""
-        await self._read_protection()
         return await self._purge_oldest(wanted, NEVER)
 
-    async def has_surplus(self, wanted: int) -> bool:
-        """Return whether the surplus of bursts has the weight ``wanted``. Raises like :meth:`suffice`."""
-        if await self._surplus_after(0, wanted) >= wanted:
-            return True
-        self._check_search_finished()
-        return False
-
-    async def thin_if_enough(self, wanted: int) -> bool:
-        """Purge some surplus of bursts if :meth:`has_surplus`, and return whether it did."""
-        return await self.has_surplus(wanted) and await self._thin(wanted) is not None
-
-    def _check_search_finished(self) -> None:
-        if self._surplus.is_cut_short:
-            raise Interrupted
+    async def purge_oldest(self, wanted: int, until_at: int = NEVER) -> int | None:
+        """Like :meth:`purge`, but take only the oldest files, and none that was retained after ``until_at``."""
+        await self._read_protection()
+        return await self._purge_oldest(wanted, until_at)
 
     async def _surplus_after(self, at: int, wanted: int) -> int:
         timeout = self._context.settings.file_op_timeout_seconds
@@ -297,7 +304,7 @@ class Candidates:
             if (items := await self._timed(partial(self._surplus.take, wanted, _ENTRIES_PER_CALL))) is None:
                 return None
             if items:
-                self._discount([_Entry(item, _FINISHED, item, weight) for item, weight in items])
+                await self._discount([_Entry(item, _FINISHED, item, weight) for item, weight in items])
                 destroyed = await self._apply([item.path for item, _ in items], BURST)
                 self._context.metrics.history_thinned(self._reason, destroyed.bytes)
         except Exception:
@@ -312,13 +319,6 @@ class Candidates:
         if self._reason == "metadata":
             return max(0, size - _TRACE_BYTES)
         return size - (await self._find_shared([item]))[0]
-
-    async def _has_purgeable(self, until_at: int) -> bool:
-        ahead = _Scan(self._purged.after, dict(self._purged.positions))
-        if await self._reaches(ahead, 1, until_at):
-            return True
-        self._purged = ahead
-        return False
 
     async def _purge_oldest(self, wanted: int, until_at: int) -> int | None:
         batch: list[_Entry] = []
@@ -351,7 +351,7 @@ class Candidates:
         for counts in (self._by_holder, self._counted.by_holder):
             for holder in counts.keys() - self._spared:
                 del counts[holder]
-        self._purged, self._spared = _Scan(), set()
+        self._purged, self._spared = _Scan(self._kept_until), set()
         return 0
 
     async def _purge_unfinished(self, wanted: int) -> int:
@@ -386,7 +386,7 @@ class Candidates:
         holders = self._by_holder | self._counted.by_holder
         largest = max(holders.values(), default=0)
         if any(holders[each] >= largest for each in self._spared):
-            self._purged, self._spared = _Scan(), set()
+            self._purged, self._spared = _Scan(self._kept_until), set()
         return holders
 
     def report(self, **fields: str) -> None:
@@ -403,12 +403,14 @@ class Candidates:
             )
         self._unreported_files = self._unreported_bytes = 0
 
-    def _discount(self, batch: Sequence[_Entry]) -> None:
+    async def _discount(self, batch: Sequence[_Entry]) -> None:
         """Take entries out of the counts that include them."""
         for entry in batch:
             if self._with_protected.has_visited(entry):
                 self._with_protected.weight -= entry.weight
-            if retained_of(entry.item).at > self._until_at:
+            if retained_of(entry.item).at > self._until_at or not await self._rules.gives_way(
+                entry.item, entry.inode
+            ):
                 continue
             self.weight = max(0, self.weight - entry.weight)
             self._by_holder[entry.holder] -= entry.weight
@@ -418,7 +420,7 @@ class Candidates:
 
     async def _destroy(self, batch: Sequence[_Entry]) -> None:
         """Purge some entries, and then the trees in which no file remains."""
-        self._discount(batch)
+        await self._discount(batch)
         trees = {entry.item.id: entry for entry in batch if entry.item.is_directory}
         if files := [entry.path for entry in batch if entry.position != _FINISHED or not entry.item.is_directory]:
             destroyed = await self._apply(files, self._shortage)
@@ -458,26 +460,42 @@ class Candidates:
         context, after = self._context, scan.after
         settled_at = context.now() - _SETTLED
         while items := await self._timed(partial(self._list_items, after, _PAGE_SIZE)):
-            for item, item_shared in await self._with_shared(items):
-                after = name(item.path)
-                if retained_of(item).at > until_at:
+            for item, item_counts, item_shared in await self._timed(partial(self._judge, scan, items)):
+                previous, after, retained_at = after, name(item.path), retained_of(item).at
+                if retained_at > until_at:
                     return
-                counts = self._select is None or await self._select(item)
-                async for page in self._descendants(item, scan.positions.get(after, "") if counts else _FINISHED):
-                    for inode, shared in await self._with_shared(page):
-                        size = await self._weigh_descendant(inode)
+                is_selected = self._select is None or await self._select(item)
+                is_kept = not item_counts and after not in scan.positions and (is_selected or not item.is_directory)
+                async for page in self._descendants(
+                    item, scan.positions.get(after, "") if is_selected else _FINISHED
+                ):
+                    for inode, counts, shared in await self._timed(partial(self._judge, scan, page, item)):
+                        size = await self._weigh_descendant(scan, item, inode) if counts else 0
+                        is_kept &= not counts
                         scan.positions[after] = inode.path
                         yield scan.add(item, inode.path, inode, size, shared)
                 is_new = scan.positions.pop(after, "") != _FINISHED
-                if retained_of(item).at < settled_at:
+                if retained_at < settled_at:
                     scan.after = after
                 else:
                     scan.positions[after] = _FINISHED
+                if is_kept and previous == self._kept_until and retained_at < settled_at - _SURELY_SETTLED:
+                    self._kept_until = after
                 if is_new:
-                    yield scan.add(item, _FINISHED, item, self._weigh(item) if counts else 0, item_shared)
+                    size = self._weigh(item) if is_selected and item_counts else 0
+                    yield scan.add(item, _FINISHED, item, size, item_shared)
 
-    async def _with_shared(self, page: Sequence[Inode]) -> Iterable[tuple[Inode, int]]:
-        return zip(page, await self._timed(partial(self._find_shared, page)), strict=True)
+    async def _judge(
+        self, scan: _Scan, page: Sequence[Inode], item: Inode | None = None
+    ) -> Iterable[tuple[Inode, bool, int]]:
+        """Return each item, or each entry of one, with whether it counts in a scan and with its shared space."""
+        self._rules.remember(page if item else ())
+        counting = {each.id: each for each in page if await self._counts(scan, item or each, each)}
+        shared = dict(zip(counting, await self._find_shared([*counting.values()]), strict=True))
+        return [(each, each.id in counting, shared.get(each.id, 0)) for each in page]
+
+    async def _counts(self, scan: _Scan, item: Inode, inode: Inode) -> bool:
+        return scan.weighs_all or await self._rules.gives_way(item, inode)
 
     async def _descendants(
         self, item: Inode, after: str, page_size: int = _PAGE_SIZE
@@ -487,13 +505,18 @@ class Candidates:
             yield page
             after = page[-1].path if page else _FINISHED
 
-    async def _weigh_descendant(self, inode: Inode) -> int:
+    async def _weigh_descendant(self, scan: _Scan, item: Inode, inode: Inode) -> int:
         """Return an entry's weight. A directory whose entries are too deep to have paths is purged as a whole."""
         if not inode.is_directory:
             return self._weigh(inode)
         if not is_too_long(inode.path):
             return 0
-        return sum([self._weigh(each) async for each in with_deep_descendants(self._context.metadata, [inode])])
+        weight = 0
+        async for each in with_deep_descendants(self._context.metadata, [inode]):
+            if not await self._counts(scan, item, each):
+                return 0
+            weight += self._weigh(each)
+        return weight
 
     async def _timed[T](self, read: Callable[[], Awaitable[T]]) -> T:
         began_seconds = self._context.clock.seconds()

@@ -2,6 +2,7 @@
 Purges the oldest unprotected history of each *child*, a subdirectory under a child quota, beyond its quota.
 
 For example, a child with a quota of 10 MB keeps up to 10 MB of ordinary history, however large its live files are.
+A new or lower limit counts as none for a day.
 
 One scan of the history adds up each child's items. Its totals include items that have since expired or been
 restored, so they only select the children to examine. The index by path then gives the exact items of such a child,
@@ -31,10 +32,12 @@ from callfs.metadata.history.items import BY_PATH, index_name, retained_of
 from callfs.metadata.history.places import slot_of
 from callfs.metadata.quotas import (
     CHILD_QUOTAS,
+    NO_QUOTA,
     NOTHING,
     Totals,
     child_quota,
     has_child_quota,
+    has_new_limit,
     limits_of,
     quota_in,
 )
@@ -83,6 +86,7 @@ class _Origins:
 
     def __init__(self, context: StorageContext) -> None:
         self._facts = Prefetched(context.metadata)
+        self._at = context.earliest()
         self._found: dict[tuple[object, ...], Sequence[_Child]] = {}
 
     async def of(self, item: Inode) -> Sequence[_Child]:
@@ -114,6 +118,8 @@ class _Origins:
                 continue  # a move has taken it to another child
             child = child or self._facts.chain(path)[-1]  # if it is gone, its successor
             quota = quota_in(parent, child) if child.path == path and child.is_directory else child_quota(parent)
+            if has_new_limit(parent, self._at) or has_new_limit(child, self._at):
+                quota = NO_QUOTA
             found.append(_Child(path, quota, _ancestor_at(retained.path, depth)))
         return found
 

@@ -1,5 +1,5 @@
 """
-Purges ordinary history before it expires, while this node's disk, the metadata store or a quota is short of space.
+Purges the history that gives way, while this node's disk, the metadata store or a quota is short of space.
 
 A periodic job keeps a margin free, so that writes rarely wait. A write that still lacks space sends a request,
 which interrupts the job. Both use up garbage and expired items before they touch anything that can be restored.
@@ -23,7 +23,7 @@ from callfs.errors import (
     OutcomeUnknown,
     ServiceUnavailable,
 )
-from callfs.fs.history_protection import announce_period, protected_period
+from callfs.fs.history_protection import announce_period
 from callfs.fs.users import Users
 from callfs.jobs.health.refusals import report_refusal, store_pending_refusals
 from callfs.jobs.purge.collector import Collector
@@ -160,12 +160,11 @@ class EarlyPurge(PeriodicService):
 
     async def _free_allowance(self, shortfall: Shortfall, refused_seconds: float) -> Verdict:
         try:
-            if await self._quotas.thin(shortfall, self._context.clock.seconds() - refused_seconds):
+            if await self._quotas.make_room(shortfall, self._context.clock.seconds() - refused_seconds):
                 return Verdict.GRANTED
         except Interrupted:
             return Verdict.LATER
-        if await protected_period(self._context):
-            await report_refusal(self._context, "quota", shortfall.user)
+        await report_refusal(self._context, "quota", shortfall.user)
         return Verdict.REFUSED
 
     async def _announce_period(self) -> None:

@@ -3,14 +3,14 @@
 import enum
 from collections.abc import Callable, Iterable, Sequence
 
-from callfs.fs.history_allowance import is_shared, spared_period
+from callfs.fs.history_allowance import is_shared
 from callfs.jobs.purge.candidates import Candidates
+from callfs.jobs.purge.rules import PurgeRules
 from callfs.metadata.history.items import is_unfinished, retained_of
 from callfs.metadata.quotas import NOTHING, Totals, charged_user
-from callfs.model import ROOT_INODE_ID, Inode
+from callfs.model import Inode
 from callfs.storage.context import StorageContext
 
-_MAX_CACHED = 10_000
 _MAX_CHECKED = 1000
 """If a user has history in this many directories, it is counted again instead of checking their grants."""
 
@@ -36,12 +36,10 @@ class HistoryPools:
     """
 
     def __init__(self, context: StorageContext) -> None:
-        self._context = context
         self._scan = Candidates(context, "quota", lambda inode: inode.size)
-        self._directories: dict[str, Inode | None] = {}
+        self._rules = PurgeRules(context)
         self._sizes: dict[tuple[str, Pool], Totals] = {}
-        self._unprotected: dict[tuple[str, Pool], Totals] = {}
-        self._period = 0
+        self._kept: dict[tuple[str, Pool], Totals] = {}
         self._counted_as_shared: dict[str, dict[tuple[str, ...], bool]] = {}
         """Whether the directories of each user's items were shared when they were counted, by ancestor IDs."""
         self.outdated: set[str] = set()
@@ -50,13 +48,13 @@ class HistoryPools:
         """Return the total size of some of a user's pools."""
         return sum((self._sizes.get((user, pool), NOTHING) for pool in pools), NOTHING)
 
-    def unprotected(self, user: str, pool: Pool) -> Totals:
-        """Return the part of a user's pool that was no longer protected when it was counted."""
-        return self._unprotected.get((user, pool), NOTHING)
+    def kept(self, user: str, pool: Pool) -> Totals:
+        """Return the part of a user's pool that does not give way."""
+        return self._kept.get((user, pool), NOTHING)
 
     def forget_directories(self) -> None:
         """Make :meth:`pool_of` read the grants again."""
-        self._directories.clear()
+        self._rules.forget()
 
     async def check_grants(self, users: Iterable[str], should_stop: Callable[[], bool]) -> int:
         """Read the directories of some users' items again, update :attr:`outdated`, and return their number."""
@@ -80,14 +78,7 @@ class HistoryPools:
         return Pool.SHARED if is_shared(retained.user, chain) else Pool.PRIVATE
 
     async def _chain(self, ancestor_ids: Sequence[str]) -> list[Inode]:
-        if len(self._directories) > _MAX_CACHED:
-            self._directories.clear()
-        chain = []
-        for inode_id in (ROOT_INODE_ID, *ancestor_ids):
-            if inode_id not in self._directories:
-                self._directories[inode_id] = await self._context.metadata.get_by_id(inode_id)
-            chain.append(self._directories[inode_id])
-        return list(filter(None, chain))
+        return list(filter(None, await self._rules.ancestors(ancestor_ids)))
 
     async def count(self, is_outdated: bool, should_stop: Callable[[], bool]) -> None:
         """
@@ -95,12 +86,9 @@ class HistoryPools:
 
         :param is_outdated: whether to start over as soon as that does not keep the store busy.
         """
-        period = await spared_period(self._context)
-        is_outdated |= period != self._period
+        is_outdated |= await self._rules.have_changed()
         if self._scan.refresh(0) if is_outdated or self.outdated else self._scan.refresh():
-            self._sizes, self._unprotected, self._counted_as_shared, self.outdated = {}, {}, {}, set()
-            self._period = period
-        until_at = self._context.earliest() - period
+            self._sizes, self._kept, self._counted_as_shared, self.outdated = {}, {}, {}, set()
         async for item, inode, weight in self._scan.unoffered():
             if weight or not inode.is_directory:
                 retained, user, size = retained_of(item), charged_user(inode), Totals(1, weight)
@@ -108,8 +96,8 @@ class HistoryPools:
                 self._sizes[user, pool] = self.size(user, pool) + size
                 if pool in (Pool.PRIVATE, Pool.SHARED):
                     await self._note_directory(user, retained.ancestor_ids)
-                if retained.at <= until_at:
-                    self._unprotected[user, pool] = self.unprotected(user, pool) + size
+                    if not await self._rules.gives_way(item, inode):
+                        self._kept[user, pool] = self.kept(user, pool) + size
             if should_stop():
                 return
 

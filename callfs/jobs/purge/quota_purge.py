@@ -1,9 +1,9 @@
 """
-Purges the oldest ordinary history of users whose files and history together exceed their quota.
+Makes room in a user's history for their write, and keeps the records that the check of such a write needs.
 
-Private history that is over a day old must fit into the quota. Fresh history and shared history need only fit into
-the allowance; see :mod:`callfs.fs.history_allowance`. Unfinished uploads must fit into the quota by themselves, and
-after a day together with everything else. Nothing is purged during the alarm about a rewind.
+A write that would exceed the allowance of :mod:`callfs.fs.history_allowance` purges the history that gives way. The
+background work purges only unfinished uploads. They must fit into the quota by themselves, and after a day together
+with everything else. Nothing is purged during the alarm about a rewind, or on the first day of a lower quota.
 """
 
 from collections.abc import Callable
@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from twisted.internet.task import deferLater
 
 from callfs.errors import Conflict
-from callfs.fs.history_allowance import EXEMPTIONS, GRACES, Exempt, Grace, allowance, spared_period
+from callfs.fs.history_allowance import EXEMPTIONS, GRACES, Exempt, allowance, is_new, read_grace
 from callfs.fs.usage.ledger import ALL_USERS
 from callfs.fs.usage.multipart import count_uploads_once
 from callfs.fs.usage.reader import Accuracy, UsageReader
@@ -26,10 +26,10 @@ from callfs.jobs.purge.child_purge import ChildPurge
 from callfs.jobs.purge.collector import purge_expired
 from callfs.jobs.purge.history_pools import HistoryPools, Pool
 from callfs.metadata.commands import WriteRecords
-from callfs.metadata.history.early_purges import FRESH_PERIOD
 from callfs.metadata.history.items import retained_of
 from callfs.metadata.history.periods import NEVER
 from callfs.metadata.quotas import (
+    GRACE_PERIOD,
     NO_QUOTA,
     NOTHING,
     USER_PREFIX,
@@ -45,6 +45,8 @@ from callfs.storage.context import StorageContext
 
 _IDLE_SECONDS_PER_READ = 0.005
 """The totals of very many users, and very many directories, take long to read, so they are read less often."""
+_NEARLY_FULL = 0.8
+"""The part of an allowance from which the status warns."""
 
 
 class _Target(NamedTuple):
@@ -82,29 +84,41 @@ class QuotaPurge:
         self._children = ChildPurge(context, self._usage, should_stop, self._may_purge)
         self._candidates: dict[_Target, Candidates] = {}
         self._for_writes: dict[_Target, Candidates] = {}
-        """The candidates of :meth:`thin`, which can be called during a run."""
+        """The candidates of :meth:`make_room`, which can be called during a run."""
         self._waited_seconds = 0.0
-        """How long the write in :meth:`thin` waited for its turn."""
+        """How long the write in :meth:`make_room` waited for its turn."""
 
-    async def thin(self, shortfall: Shortfall, waited_seconds: float = 0.0) -> bool:
+    async def make_room(self, shortfall: Shortfall, waited_seconds: float = 0.0) -> bool:
         """
-        Return whether thinning makes room for a write, and do it if that has its content. Any node may.
+        Return whether a purge makes room for a write, and do it if that has its content. Any node may.
 
         :param waited_seconds: how long the write has already waited for other writes.
         :raises callfs.jobs.purge.pacing.Interrupted: the search for surplus ran out of time.
         """
-        self._waited_seconds = waited_seconds
+        context, self._waited_seconds = self._context, waited_seconds
+        if await context.is_rewound():
+            return False
+        if await purge_expired(context, self._should_stop):
+            return True  # a write that still lacks room asks again
+        if is_new(context, await read_grace(context, shortfall.user)):
+            return False
         target = _Target(shortfall.user, shortfall.unit, Pool.SHARED if shortfall.is_shared else Pool.PRIVATE)
         if target not in self._for_writes:
             self._for_writes[target] = self._new_candidates(target)
         candidates = self._for_writes[target]
-        candidates.refresh(MAX_REFUSAL_AGE_SECONDS)
         self._pools.forget_directories()
-        attempt = candidates.thin_if_enough if shortfall.has_content else candidates.has_surplus
-        return not await self._context.is_rewound() and await attempt(shortfall.amount)
+        # New scans take long, so only a refusal is worth them.
+        if not await candidates.suffice(shortfall.amount) and not (
+            candidates.refresh(MAX_REFUSAL_AGE_SECONDS) and await candidates.suffice(shortfall.amount)
+        ):
+            return False
+        try:
+            return not shortfall.has_content or await candidates.purge(shortfall.amount) is not None
+        finally:
+            candidates.report(user=shortfall.user)
 
     async def run(self) -> None:
-        """Bring the history of every user and every child within its quota, as far as it may be purged."""
+        """Bring the unfinished uploads of every user, and the history of every child, within their quota."""
         if await self._has_lease():
             await self._purge_users()
             await self._children.run()
@@ -125,16 +139,15 @@ class QuotaPurge:
         self._not_before_seconds = began_seconds + _IDLE_SECONDS_PER_READ * (len(users) + directories)
         if reading.accuracy is not Accuracy.CURRENT:
             return
-        for target in [each for each in self._candidates if each.user in self._pools.outdated]:
-            del self._candidates[target]  # its scan has passed over the items that were in the other pool
+        for target in [each for each in self._for_writes if each.user in self._pools.outdated]:
+            del self._for_writes[target]  # its scan has passed over the items that were in the other pool
         if exceeded:
             await self._count({user: users[user] for user in exceeded})
         await self._end_graces(users)
         await self._store_exemptions({user: users[user] for user in exceeded})
         for user, limits in exceeded.items():
             for unit in () if user in self._pools.outdated else limits:
-                for pool in (Pool.PRIVATE, Pool.SHARED, Pool.UNFINISHED):
-                    await self._purge(_Target(user, unit, pool))
+                await self._purge_unfinished(_Target(user, unit, Pool.UNFINISHED))
 
     async def _has_lease(self) -> bool:
         state = await STATES.read(self._context.metadata, STATE_NAME)
@@ -157,7 +170,7 @@ class QuotaPurge:
         """After its first day, make each grace follow its user's totals down, until it is no longer needed."""
         async for stored in GRACES.read_all(self._context.metadata):
             grace, total = stored.value, users.get(stored.name, NO_FILES).total
-            if self._is_new(grace):
+            if is_new(self._context, grace):
                 continue
             lowest = Totals(min(total.files, grace.totals.files), min(total.bytes, grace.totals.bytes))
             if not _exceeds(total, await self._limits(stored.name), factor=2):
@@ -165,61 +178,60 @@ class QuotaPurge:
             elif lowest != grace.totals:
                 await self._write(stored.replace(replace(grace, totals=lowest)))
 
-    def _is_new(self, grace: Grace) -> bool:
-        return self._context.earliest() < grace.at + FRESH_PERIOD
-
     async def _store_exemptions(self, users: dict[str, UserTotals]) -> None:
-        """Tell the writes which history must not cause a refusal."""
-        pools, wanted = self._pools, {}
-        period = await spared_period(self._context) if users else 0
-        for user in users if period else ():
-            private = pools.size(user, Pool.SHARED, Pool.FOREIGN)
-            if period < FRESH_PERIOD:  # older private history is purged before it can cause a refusal
-                private += pools.unprotected(user, Pool.PRIVATE)
-            shared = pools.size(user, Pool.PRIVATE, Pool.FOREIGN) + pools.unprotected(user, Pool.SHARED)
-            wanted[user] = Exempt(private, shared)
+        """Tell the writes which history must not cause a refusal, and the status who will soon be refused."""
+        wanted = {
+            user: Exempt(
+                private=self._pools.size(user, Pool.SHARED, Pool.FOREIGN),
+                shared=self._pools.size(user, Pool.PRIVATE, Pool.FOREIGN),
+                is_nearly_full=await self._is_nearly_full(user, totals),
+            )
+            for user, totals in users.items()
+        }
         async for stored in EXEMPTIONS.read_all(self._context.metadata):
             if (exempt := wanted.pop(stored.name, None)) != stored.value:
                 await self._write(stored.delete() if exempt is None else stored.replace(exempt))
         for user, exempt in wanted.items():
             await self._write(EXEMPTIONS.create(user, exempt))
 
+    async def _is_nearly_full(self, user: str, totals: UserTotals) -> bool:
+        grace = await read_grace(self._context, user)
+        for unit, limit in (await self._limits(user)).items():
+            for pool, charged in ((Pool.PRIVATE, totals.charged), (Pool.SHARED, NOTHING)):
+                kept = getattr(self._pools.kept(user, pool), unit)
+                if kept > _NEARLY_FULL * allowance(unit, limit, charged, grace):
+                    return True
+        return False
+
     async def _write(self, write: SetRecord) -> None:
         with suppress(Conflict):  # the next run sees the new value
             await self._context.metadata.apply(WriteRecords(at=self._context.now(), lock="quota", writes=(write,)))
 
     async def _excesses(self, target: _Target) -> list[tuple[int, int]]:
-        """Return the amounts that must go, each with the time up to which the items for it were retained."""
+        """Return the amounts of unfinished uploads that must go, each with the time up to which they may date."""
         context, (user, unit, pool), account = self._context, target, user_account(target.user)
         limit = (await self._limits(user)).get(unit)
-        stored = await GRACES.read(context.metadata, user)
+        # A lower quota may be the very reason why an upload is here.
+        if self._pools.size(user, pool) == NOTHING or is_new(context, await read_grace(context, user)):
+            return []
         reading = await self._usage.read(context.metadata, context.clock, context.now(), [account])
         if limit is None or reading.accuracy is not Accuracy.CURRENT:
             return []
         if unit == "files":
             reading = await count_uploads_once(context.metadata, self._usage.uploads, reading)
-        totals, grace = reading.users[account], None if stored is None else stored.value
+        totals = reading.users[account]
         # The count may include items that are gone, and the totals items that are not counted yet.
         rest = totals.ordinary + -self._pools.size(user, *(each for each in Pool if each is not pool))
         size = cast(int, min(getattr(self._pools.size(user, pool), unit), getattr(rest, unit)))
-        if pool is Pool.UNFINISHED:
-            # A lower quota may be the very reason why an upload is here.
-            if self._pools.size(user, pool).files == 1 or (grace and self._is_new(grace)):
-                limit_while_fresh = size
-            else:
-                limit_while_fresh = limit
-            beyond_total = min(size, getattr(totals.total, unit) - limit)
-            excesses = [(beyond_total, context.earliest() - FRESH_PERIOD), (size - limit_while_fresh, NEVER)]
-            return [(excess, until_at) for excess, until_at in excesses if excess > 0]
-        beyond_allowance = size - allowance(unit, limit, totals.charged if pool is Pool.PRIVATE else NOTHING, grace)
-        beyond_quota = min(size, size + getattr(totals.charged, unit) - limit)
-        old = beyond_quota if pool is Pool.PRIVATE else beyond_allowance
-        excesses = [] if grace and self._is_new(grace) else [(old, context.earliest() - FRESH_PERIOD)]
-        excesses += [] if context.quotas.protects_fresh_history else [(beyond_allowance, NEVER)]
+        excesses = [(min(size, getattr(totals.total, unit) - limit), context.earliest() - GRACE_PERIOD)]
+        if self._pools.size(user, pool).files > 1:
+            excesses.append((size - limit, NEVER))
         return [(excess, until_at) for excess, until_at in excesses if excess > 0]
 
     async def _is_in(self, target: _Target, item: Inode) -> bool:
-        return retained_of(item).user == target.user and await self._pools.pool_of(item) is target.pool
+        if retained_of(item).user != target.user:
+            return False
+        return await self._pools.pool_of(item) in (target.pool, Pool.UNFINISHED)  # those count in both allowances
 
     def _new_candidates(self, target: _Target) -> Candidates:
         return Candidates(
@@ -231,7 +243,7 @@ class QuotaPurge:
             waited_seconds=lambda: self._waited_seconds,
         )
 
-    async def _purge(self, target: _Target) -> None:
+    async def _purge_unfinished(self, target: _Target) -> None:
         context = self._context
         if target not in self._candidates:
             self._candidates[target] = self._new_candidates(target)
@@ -244,7 +256,7 @@ class QuotaPurge:
                     return
                 if not await purge_expired(context, self._should_stop):
                     for excess, until_at in excesses:
-                        if not self._should_stop() and await candidates.purge(excess, until_at) is not None:
+                        if not self._should_stop() and await candidates.purge_oldest(excess, until_at) is not None:
                             break
                     else:
                         return

@@ -9,7 +9,7 @@ outage.
 A declared size costs a client nothing. If reserving it would displace history, the upload therefore reserves space
 only as its data arrives.
 
-Protected history could fill the metadata store until even a rollback fails. Other additions and moves therefore
+A person's history could fill the metadata store until even a rollback fails. Other additions and moves therefore
 stop earlier, and leave the store's *headroom* to recoveries and deletions.
 """
 
@@ -43,7 +43,6 @@ from callfs.runtime.deferreds import returns_deferred, shielded, with_timeout
 from callfs.runtime.ipc import Procedure
 from callfs.runtime.recovering import is_recovering
 from callfs.runtime.unadmitted import AdmissionRequired, may_reclaim
-from callfs.storage.context import QuotaSettings
 
 MAX_WAIT_FRACTION = 0.5
 """
@@ -100,9 +99,9 @@ class Verdict(enum.Enum):
 
     GRANTED = b"granted"
     REFUSED = b"refused"
-    """Purging all ordinary history would not free enough."""
+    """Even purging all ordinary history would not free enough."""
     PROTECTED = b"protected"
-    """Only the history within ``limits.protect_history_for`` could free enough."""
+    """Only the history that must stay could free enough."""
     LATER = b"later"
     """The space cannot be freed at the moment."""
 
@@ -121,10 +120,7 @@ class SpaceRequests:
     :param timeout_seconds: ``server.file_op_timeout``.
     """
 
-    def __init__(
-        self, request: Procedure, clock: IReactorTime, timeout_seconds: float, settings: QuotaSettings
-    ) -> None:
-        self._settings = settings
+    def __init__(self, request: Procedure, clock: IReactorTime, timeout_seconds: float) -> None:
         self._headroom_until_seconds = -math.inf
         self._request = request
         self._clock = clock
@@ -164,7 +160,7 @@ class SpaceRequests:
         return await self._ask(Resource.DECLARED, declared_bytes, if_late=True)
 
     async def free_allowance(self, shortfall: Shortfall) -> bool:
-        """Return whether thinning makes room in a user's history. Raises the errors of :meth:`attempts`."""
+        """Return whether a purge makes room in a user's history. Raises the errors of :meth:`attempts`."""
         async for _ in self.attempts(Resource.ALLOWANCE, shortfall=shortfall):
             return True
         return False
@@ -192,11 +188,10 @@ class SpaceRequests:
 
         def guarded(command: Command[R]) -> Deferred[R]:
             reclaims = may_reclaim()
-            is_protecting = self._settings.protected_seconds > 0
-            if is_protecting and _may_use_reserve(command):
+            if _may_use_reserve(command):
                 attempt = partial(apply, command)
                 return attempt().addErrback(self._use_reserve, attempt).addErrback(failed, command, reclaims)
-            if is_protecting and self._may_lack_headroom(command):
+            if self._may_lack_headroom(command):
                 checked = self._check_headroom(reclaims)
                 return checked.addCallback(lambda _: apply(command).addErrback(failed, command, reclaims))
             return apply(command).addErrback(failed, command, reclaims)

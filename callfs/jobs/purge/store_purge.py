@@ -177,9 +177,9 @@ class StorePurge:
         return Verdict.GRANTED if (lacking := await missing()) <= 0 else await self._refusal(lacking, space)
 
     async def keep_reserve(self) -> None:
-        """Refill the reserve at times, if this node protects history. This needs no lock."""
+        """Refill the reserve at times. This needs no lock."""
         reserve, seconds = self._tools.reserve, self._context.clock.seconds()
-        if reserve is not None and self._context.quotas.protected_seconds and seconds >= self._next_refill_seconds:
+        if reserve is not None and seconds >= self._next_refill_seconds:
             self._next_refill_seconds = seconds + _REFILL_SECONDS
             await reserve.refill_reserve()
 

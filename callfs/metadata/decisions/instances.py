@@ -77,8 +77,8 @@ def _topology_effects(command: RegisterInstance, zone: str, facts: Facts) -> tup
     changed, hidden = with_topology(root, new), []
     if old is NO_TOPOLOGY and not facts.has_children(root.id):
         changed = with_policy(changed, own_policy(root).over(NEW_STORE_POLICY))
-        if isinstance(command.initial_keep, int) and command.initial_keep and own_history(root).keep is None:
-            changed = with_history(changed, msgspec.structs.replace(own_history(root), keep=command.initial_keep))
+        changed = with_history(changed, own_history(root).over(command.history))
+        if command.history.keep:
             hidden = hidden_directory_effects(facts, command.at)
     is_unindexed = old is NO_TOPOLOGY or old.is_single_node != new.is_single_node
     walk = restart(WALKS, root.id, command.at) if is_unindexed and facts.has_children(root.id) else ()

@@ -10,7 +10,6 @@ replaced an entry is in :class:`callfs.metadata.history.items.Retained`.
 """
 
 from collections.abc import Sequence
-from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -24,16 +23,28 @@ CONFIGURED = "config"
 _MAX_RESTORES = 16
 
 
-class Actor(NamedTuple):
+class Actor(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, eq=False, gc=False):
     """
     The origin of a change.
 
     :param credential: the ID of a stored key or session, :data:`CONFIGURED` for any of the user's keys in the
         configuration, a :attr:`callfs.model.Principal.via`, or :data:`UNKNOWN`.
+    :param is_application: see :class:`callfs.model.Principal`, or ``None`` if that is not recorded. It does not
+        count in comparisons, because one credential is one device through any protocol.
     """
 
     user: str
     credential: str = UNKNOWN
+    is_application: bool | None = None
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Actor) and (self.user, self.credential) == (other.user, other.credential)
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+    def __hash__(self) -> int:
+        return hash((self.user, self.credential))
 
 
 class Edit(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
@@ -84,7 +95,7 @@ _decode_move = msgspec.json.Decoder(LastMove).decode
 
 def actor_of(principal: Principal) -> Actor:
     """Return what a decision records of its principal."""
-    return Actor(principal.user, principal.via or principal.key_id or CONFIGURED)
+    return Actor(principal.user, principal.via or principal.key_id or CONFIGURED, principal.is_application)
 
 
 def edits_of(inode: Inode) -> Sequence[Edit]:

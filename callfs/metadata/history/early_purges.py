@@ -5,8 +5,6 @@ import msgspec
 from callfs.metadata.history.policy import SECOND
 from callfs.metadata.records import RecordKind
 
-FRESH_PERIOD = 86_400 * SECOND
-"""How long history counts as fresh."""
 REPORT_PERIOD = 3 * 86_400 * SECOND
 """How long a purge is reported. The totals start over after this long without one."""
 
@@ -19,15 +17,10 @@ LOST = "lost"
 
 
 class EarlyPurges(msgspec.Struct, frozen=True):
-    """
-    The files that were purged for one reason from ``first_at`` to ``last_at``.
-
-    :param fresh_at: the time of the last purge that took fresh history, or 0.
-    """
+    """The files that were purged for one reason from ``first_at`` to ``last_at``."""
 
     first_at: int
     last_at: int = 0
-    fresh_at: int = 0
     files: int = 0
     bytes: int = 0
 

@@ -64,7 +64,7 @@ HISTORY_KINDS = (Kind.DELETED, Kind.REPLACED, Kind.OVERWRITTEN)
 """The kinds of the items that users can list, restore and purge."""
 
 
-class Retained(msgspec.Struct, frozen=True, array_like=True):
+class Retained(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """
     The value of an item's attribute.
 
@@ -77,6 +77,7 @@ class Retained(msgspec.Struct, frozen=True, array_like=True):
     :param is_partial: whether some of the tree's entries have been purged.
     :param position: the place of a noncurrent version among the versions of its path.
     :param credential: the credential that ``user`` used; see :class:`callfs.metadata.history.authors.Actor`.
+    :param is_application: the same actor's kind.
     """
 
     path: str
@@ -90,16 +91,16 @@ class Retained(msgspec.Struct, frozen=True, array_like=True):
     is_partial: bool = False
     position: str = ""
     credential: str = UNKNOWN
+    is_application: bool | None = None
 
     @property
     def actor(self) -> Actor:
         """The user and credential that deleted, replaced or moved it."""
-        return Actor(self.user, self.credential)
+        return Actor(self.user, self.credential, self.is_application)
 
     def encode(self) -> str:
         """Return the text of the attribute."""
-        # Commands of earlier rules must store the same bytes as they did without the last field.
-        return _encode(self if self.credential else msgspec.structs.astuple(self)[:-1]).decode()
+        return _encode(self).decode()
 
 
 class VersionRecord(msgspec.Struct, frozen=True, array_like=True):

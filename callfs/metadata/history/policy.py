@@ -1,11 +1,11 @@
 """
-The history policy of a directory. ``keep`` and ``overwrites`` come from the nearest ancestor that sets them.
+The history policy of a directory. Each field comes from the nearest ancestor that sets it. The root sets all.
 
 A top-level directory with ``firm`` is *protected*. Its ``keep`` then applies to everything below it, and to
 overwrites. No directory above it can be moved or removed, so the protection cannot be bypassed.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -17,8 +17,9 @@ from callfs.errors import BadRequest
 from callfs.metadata.system_attributes import HISTORY_POLICY, KEPT_SINCE, with_attribute
 from callfs.model import Inode
 
-FIELDS = ("keep", "overwrites", "firm")
+FIELDS = ("keep", "overwrites", "purgeable", "firm")
 """The fields that a request can set."""
+DEFAULT_KEEP = 7 * 86_400
 MAX_KEEP = 100 * 366 * 86_400
 SECOND = 1_000_000
 
@@ -29,6 +30,7 @@ class HistoryPolicy(msgspec.Struct, frozen=True, omit_defaults=True):
 
     :param keep: for how many seconds deleted and replaced entries are retained.
     :param overwrites: whether overwritten content is retained too.
+    :param purgeable: whether a shortage may also purge a person's history; see ``giving_way``.
     :param firm: whether nobody may purge retained content before it expires.
     :param held_keep: an earlier, longer firm period that still applies.
     :param held_until: the timestamp at which ``held_keep`` ends.
@@ -36,9 +38,14 @@ class HistoryPolicy(msgspec.Struct, frozen=True, omit_defaults=True):
 
     keep: int | None = None
     overwrites: bool | None = None
+    purgeable: bool | None = None
     firm: bool | None = None
     held_keep: int = 0
     held_until: int = 0
+
+    def over(self, other: HistoryPolicy) -> HistoryPolicy:
+        """Return this policy with the fields that it lacks taken from another."""
+        return replace(self, **{name: getattr(other, name) for name in FIELDS if getattr(self, name) is None})
 
     def firm_keep(self, at: int) -> int:
         """Return the firm period that applies at a time, or 0 if the directory is not protected."""
@@ -51,7 +58,7 @@ class HistoryPolicy(msgspec.Struct, frozen=True, omit_defaults=True):
         :raises callfs.errors.BadRequest: a field is unknown or invalid, or the fields contradict each other.
         """
         if unknown := set(unset) - set(FIELDS):
-            raise BadRequest(f"a history policy has no field {min(unknown)[:64]!r}; use keep, overwrites or firm")
+            raise BadRequest(f"a history policy has no field {min(unknown)[:64]!r}; use {', '.join(FIELDS)}")
         values = {name: value for name in FIELDS if (value := getattr(fields, name)) is not None}
         new = replace(self, **(dict.fromkeys(unset) | values))
         new._check(path)
@@ -85,6 +92,11 @@ _KEEP_NOTHING = Rule(0, overwrites=False, is_firm=False)
 _decode = lru_cache(maxsize=256)(msgspec.json.Decoder(HistoryPolicy).decode)
 
 
+def root_defaults(keep: int) -> HistoryPolicy:
+    """Return the values that the root has unless it sets others."""
+    return HistoryPolicy(keep, overwrites=True, purgeable=False)
+
+
 def own_history(directory: Inode) -> HistoryPolicy:
     """Return the fields that a directory sets itself."""
     text = directory.headers.get(HISTORY_POLICY) if directory.headers else None
@@ -111,6 +123,15 @@ def kept_since(chain: Sequence[Inode]) -> int:
         if own_history(inode).keep is not None:
             break
     return since
+
+
+def is_purgeable(chain: Iterable[Inode]) -> bool:
+    """Return the value of ``purgeable`` at the end of a chain of inodes, root first."""
+    found = False
+    for inode in chain:
+        if (own := own_history(inode).purgeable) is not None:
+            found = own
+    return found
 
 
 def rule_of(chain: Sequence[Inode], at: int) -> Rule:

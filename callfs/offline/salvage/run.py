@@ -153,9 +153,9 @@ class Salvage:
         remains, now = self._remains, self._environment.now()
         finder = ContentFinder(remains, self._own, self._disks, backup)
         tree = SalvagedTree(remains, finder, now, self._lose)
-        initial_keep = self._config.initial_keep_seconds
+        default_keep = self._config.default_keep_seconds
         fingerprints = {number: key.fingerprint for number, key in self._keys.confirmed.items()}
-        await self._environment.in_thread(tree.build, initial_keep, keeps_writers, fingerprints)
+        await self._environment.in_thread(tree.build, default_keep, keeps_writers, fingerprints)
         nodes = (
             *(remains.backup_nodes if "instances" in remains.incomplete else ()),
             *map(instance_from_row, remains.rows("instances")),

@@ -28,7 +28,7 @@ from callfs.metadata.export.reader import record_problem
 from callfs.metadata.export_format import GarbageRecord, InodeRecord
 from callfs.metadata.history.authors import edits_of, last_move
 from callfs.metadata.history.items import HIDDEN_DIRECTORIES, Kind, index_name, retained_of
-from callfs.metadata.history.policy import HistoryPolicy, own_history, with_history
+from callfs.metadata.history.policy import own_history, root_defaults, with_history
 from callfs.metadata.sql.rows import inode_from_row
 from callfs.metadata.sql.walk import Entry, walk, walk_all
 from callfs.metadata.sqlite.rows import pack_id
@@ -119,18 +119,18 @@ class SalvagedTree:
         self._execute = scratch_database(_TABLES).execute
         self._recovered_id = new_inode_id(now, secrets.token_bytes)
 
-    def build(self, initial_keep: int, keeps_writers: bool, fingerprints: Fingerprints) -> None:
+    def build(self, default_keep: int, keeps_writers: bool, fingerprints: Fingerprints) -> None:
         """
         Merge all sources.
 
-        :param initial_keep: the root's ``keep`` in seconds, if its policy is lost.
+        :param default_keep: the root's ``keep`` in seconds, if its policy is lost.
         :param keeps_writers: whether a file that only a label describes belongs to its writer instead of root.
         :param fingerprints: the keys that any of the sources has used.
         """
         self._add_known_entries()
         has_only_labels = not self._execute("SELECT 1 FROM entries LIMIT 1").fetchall()
         root = self._get(ROOT_INODE_ID)
-        self._add_top(initial_keep, has_only_labels)
+        self._add_top(default_keep, has_only_labels)
         self._record_keys(NO_ENCRYPTION if root is None else encryption_of(root.inode), fingerprints)
         self._attach_content()
         self._connect()
@@ -235,11 +235,11 @@ class SalvagedTree:
         self._put(item)
         self._execute("INSERT OR IGNORE INTO adrift VALUES (?)", (item.inode.id,))
 
-    def _add_top(self, initial_keep: int, has_only_labels: bool) -> None:
+    def _add_top(self, default_keep: int, has_only_labels: bool) -> None:
         """Add the root and the hidden directories, unless they have survived."""
         if not self._is("entries", ROOT_INODE_ID):
             saved = self._remains.saved("id", ROOT_INODE_ID)
-            new = with_history(with_policy(ROOT_INODE, NEW_STORE_POLICY), HistoryPolicy(initial_keep or None))
+            new = with_history(with_policy(ROOT_INODE, NEW_STORE_POLICY), root_defaults(default_keep))
             root = new if saved is None else saved.inode
             if has_only_labels:
                 self._put(_Item(root))

@@ -53,11 +53,13 @@ class _History(Struct, frozen=True):
     """
     :param keep: how many seconds deleted entries are kept, at most limits.max_retention.
     :param overwrites: whether the old content of overwritten files is kept too.
+    :param purgeable: whether a full disk, store or quota may also purge a person's history before it expires.
     :param firm: whether nobody can destroy content before keep has passed. Top-level directories only.
     """
 
     keep: Annotated[int, documented(minimum=0)] | UnsetType | None = UNSET
     overwrites: bool | UnsetType | None = UNSET
+    purgeable: bool | UnsetType | None = UNSET
     firm: bool | UnsetType | None = UNSET
 
 
@@ -111,6 +113,7 @@ class _EffectiveStorage(Struct):
 class _EffectiveHistory(Struct):
     keep: _Value
     overwrites: _Value
+    purgeable: _Value
     firm: _Value
 
 
@@ -281,9 +284,9 @@ class PolicyResource:
         """
         Change the policy of a directory.
 
-        keep, overwrites and others_may_create require manage. If the parent has a child quota, quota requires
-        manage on the parent. The rest is for administrators. Existing files follow a new storage policy in the
-        background.
+        The history, except firm, and others_may_create require manage. If the parent has a child quota, quota
+        requires manage on the parent. The rest is for administrators. Existing files follow a new storage policy in
+        the background.
         """
         path = request.path
         if not _DRY_RUN.of(request):

@@ -19,7 +19,7 @@ from callfs.metadata.decisions.effects import Effect
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.retention import retained_at, retained_inside
 from callfs.metadata.history.authors import Actor, Edit, edits_of, with_edits
-from callfs.metadata.history.early_purges import EARLY_PURGES, FRESH_PERIOD, LOST, REPORT_PERIOD, EarlyPurges
+from callfs.metadata.history.early_purges import EARLY_PURGES, LOST, REPORT_PERIOD, EarlyPurges
 from callfs.metadata.history.items import (
     HISTORY_KINDS,
     ITEM_DEPTH,
@@ -78,9 +78,8 @@ def _count(command: Purge, chains: Sequence[Sequence[Inode]], facts: Facts) -> l
     stored = EARLY_PURGES.get(facts, name)
     old = EarlyPurges(at) if stored is None or stored.value.last_at + REPORT_PERIOD < at else stored.value
     files = [chain[-1] for chain in chains if not chain[-1].is_directory]
-    is_fresh = any(retained_of(chain[ITEM_DEPTH]).at + FRESH_PERIOD > at for chain in chains)
     size = sum(file.size for file in files)
-    new = EarlyPurges(old.first_at, at, at if is_fresh else old.fresh_at, old.files + len(files), old.bytes + size)
+    new = EarlyPurges(old.first_at, at, old.files + len(files), old.bytes + size)
     return [EARLY_PURGES.create(name, new) if stored is None else stored.replace(new)]
 
 

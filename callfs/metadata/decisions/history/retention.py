@@ -224,7 +224,16 @@ def retained_at(chain: Sequence[Inode], kind: Kind, at: int, actor: Actor, expir
     inode, ancestors = chain[-1], chain[:-1]
     ids = tuple([each.id for each in ancestors[1 : MAX_ANCESTORS + 1]])
     return Retained(
-        inode.path, kind, at, actor.user, expires_at, inode.id, ids, _closed(ancestors), credential=actor.credential
+        inode.path,
+        kind,
+        at,
+        actor.user,
+        expires_at,
+        inode.id,
+        ids,
+        _closed(ancestors),
+        credential=actor.credential,
+        is_application=actor.is_application,
     )
 
 

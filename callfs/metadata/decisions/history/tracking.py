@@ -80,11 +80,12 @@ def track_move(
 def _with_history(facts: Facts, candidates: Sequence[str], is_directory: bool) -> tuple[str, ...]:
     checked = {*candidates[:_MAX_CHECKED_PATHS], *candidates[-_MAX_CHECKED_PATHS:]}
     return newest_paths(
-        each for each in candidates if each not in checked or _has_history(facts, each, is_directory)
+        each for each in candidates if each not in checked or has_history(facts, each, is_directory)
     )
 
 
-def _has_history(facts: Facts, path: str, is_directory: bool) -> bool:
+def has_history(facts: Facts, path: str, is_directory: bool) -> bool:
+    """Return whether the history has anything from a file's path, or from below a directory's."""
     if not is_directory:
         return bool(BY_PATH.scan(facts, index_name(path), 1))
     prefix = truncated(paths.subtree_start(path))
@@ -155,7 +156,7 @@ def join_document(
         tags = user_attributes.to_headers(user_attributes.tags_in(predecessor.headers), {})
         successor = replace(successor, headers={**(successor.headers or {}), **tags} or None)
     old, document = lineage_of(predecessor), document_id(predecessor)
-    if old is NO_LINEAGE and not rule_of(ancestors, at).keep and not _has_history(facts, successor.path, False):
+    if old is NO_LINEAGE and not rule_of(ancestors, at).keep and not has_history(facts, successor.path, False):
         return successor, []
     stay = old.earlier_stay if was_renamed and old.earlier_stay else stay_of(predecessor)
     # The paths of drafts come first, so that they never displace those of the document.

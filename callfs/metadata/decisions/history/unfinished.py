@@ -17,12 +17,11 @@ from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.authors import actor_of, as_created
 from callfs.metadata.history.items import unfinished_path
 from callfs.metadata.history.places import CLOSED_MODE, current_chain
-from callfs.metadata.history.policy import Rule, rule_of
+from callfs.metadata.history.policy import DEFAULT_KEEP, Rule, rule_of
 from callfs.metadata.system_attributes import UNFINISHED, with_attribute
 from callfs.model import FILE_MODE, Inode, InodeType
 from callfs.permissions import PRIVATE_FILE_MODE, Access
 
-DEFAULT_KEEP = 7 * 86_400
 """The seconds for which the content is kept in a directory that has no history."""
 MAX_KEEP = 30 * 86_400
 

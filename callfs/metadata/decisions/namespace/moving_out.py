@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from callfs import paths
 from callfs.errors import PermissionDenied
 from callfs.metadata.decisions.tree.charges import leaves_reach
-from callfs.metadata.history.policy import rule_of
+from callfs.metadata.history.policy import is_purgeable, rule_of
 from callfs.model import Inode, Level
 from callfs.permissions import Access
 
@@ -30,6 +30,7 @@ def check_may_move_out(source: Access, destination: Sequence[Inode], foreign_ent
     gains_manage = not manages and Access.along(user, (*destination, inode)).may_destroy(foreign_entries)
     before, after = rule_of(ancestors, at), rule_of(destination, at)
     loses_history = after.keep < before.keep or (before.overwrites and not after.overwrites)
+    loses_history |= is_purgeable(destination) and not is_purgeable(ancestors)
     is_leaving = gains_manage or loses_history or leaves_reach(principal.user, ancestors, destination)
     if is_leaving and not source.may_destroy(foreign_entries):
         subject = f"something in {inode.path}" if inode.owner == principal.user else inode.path

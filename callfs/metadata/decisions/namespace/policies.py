@@ -10,7 +10,10 @@ from callfs.metadata.commands import SetDirectory
 from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.retention import hidden_directory_effects
+from callfs.metadata.decisions.history.tracking import has_history
 from callfs.metadata.decisions.tree.lookup import check_may_manage, existing_entry
+from callfs.metadata.history.giving_way import LAST_CHANGE, RULE_CHANGES
+from callfs.metadata.history.lineage import known_paths
 from callfs.metadata.history.policy import NO_HISTORY, own_history, rule_of, with_history
 from callfs.metadata.quotas import (
     CHILD_QUOTAS,
@@ -18,14 +21,16 @@ from callfs.metadata.quotas import (
     changed_quota,
     child_quota,
     has_child_quota,
+    is_lower,
     own_quota,
+    quota_in,
     with_child_quota,
     with_quota,
 )
 from callfs.metadata.records import DropRecords, key_range
 from callfs.metadata.storage.policy import NO_POLICY, StoragePolicy, own_policy, with_policy
 from callfs.metadata.storage.walks import TIERING, WALKS, restart
-from callfs.metadata.system_attributes import KEPT_SINCE, with_attribute
+from callfs.metadata.system_attributes import KEPT_SINCE, LIMITED_AT, with_attribute
 from callfs.model import Inode
 from callfs.permissions import Access
 
@@ -57,11 +62,29 @@ def set_directory(command: SetDirectory, facts: Facts) -> Decision:
         effects += index_child_quota(changed)
     if changed == directory:
         return Decision(directory)
+    if _limits_history(access.chain, changed, facts):
+        changed = with_attribute(changed, LIMITED_AT, str(command.at))
+    if command.changes_purges:
+        effects += RULE_CHANGES.put(LAST_CHANGE, command.at)
     changed = replace(changed, ctime=command.at, generation=directory.generation + 1)
     if new == old:
         return Decision(changed, (ChangeInode(changed), *effects))
     tiering = restart(TIERING, directory.id, command.at) if new.s3_after else ()
     return Decision(changed, (ChangeInode(changed), *effects, *restart(WALKS, directory.id, command.at), *tiering))
+
+
+def _limits_history(chain: Sequence[Inode], changed: Inode, facts: Facts) -> bool:
+    """Return whether a change of the last directory of a chain sets or lowers a limit of the history below it."""
+    *ancestors, directory = chain
+    is_limited = is_lower(child_quota(changed), child_quota(directory))
+    if ancestors and has_child_quota(parent := ancestors[-1]):
+        is_limited |= is_lower(quota_in(parent, changed), quota_in(parent, directory))
+    if not is_limited:
+        return False
+    # A limit on an unused directory can surprise nobody, and applies at once.
+    return facts.has_children(directory.id) or any(
+        has_history(facts, each, is_directory=True) for each in known_paths(chain, directory.path)
+    )
 
 
 def index_child_quota(directory: Inode) -> Sequence[Effect]:

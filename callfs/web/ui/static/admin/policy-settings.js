@@ -22,6 +22,7 @@ export const PARTS = {
     settings: [
       { name: "keep", label: "Keep deleted files for", kind: DURATION, none: "Not kept", hint: "For example 30 d, or 0 to keep nothing" },
       { name: "overwrites", label: "Keep old versions", kind: FLAG },
+      { name: "purgeable", label: "Purge when space is short", kind: FLAG, hint: "Otherwise only the history of applications is purged, and writes are refused." },
       { name: "firm", label: "Firm retention", kind: FLAG, hint: "Nobody can destroy the history early. For top-level folders only." },
     ],
   },
@@ -90,7 +91,7 @@ function confirmHistory(policy, changes, submit) {
     const text = "Nobody can shorten the period or free its space early, not even an administrator. The history can fill the disk.";
     return confirm("Apply firm retention?", text, "Apply", submit);
   }
-  if (changes.keep === null || changes.keep < keep.value || ("overwrites" in changes && !changes.overwrites) || "firm" in changes) {
+  if (changes.keep === null || changes.keep < keep.value || ("overwrites" in changes && !changes.overwrites) || ("purgeable" in changes && changes.purgeable !== false) || "firm" in changes) {
     return confirm("Reduce the history?", "Deleted and overwritten files may be kept for a shorter time, or not at all.", "Apply", submit);
   }
   return submit();
@@ -99,7 +100,7 @@ function confirmHistory(policy, changes, submit) {
 /** Confirm a new or lower quota of the subfolders, which can destroy their history. */
 function confirmChildQuota(own, changes, submit) {
   if (!Object.entries(changes).some(([name, limit]) => limit !== null && limit < (own[name] ?? Infinity))) return submit();
-  const text = "Deleted files and old versions that do not fit into a subfolder's quota are purged within minutes, unless they are protected.";
+  const text = "Deleted files and old versions that do not fit into a subfolder's quota are purged after a day.";
   return confirm("Limit each subfolder?", text, "Apply", submit);
 }
 

@@ -225,7 +225,6 @@ function Trash({ me, scope, version }) {
       ${leavesOlder && html`<p class="hint">More items are not loaded yet. <button onClick=${action(selectEverything)}>Select those too</button></p>`}
       <ul class="trash-list" aria-label="Deleted items">${matches.slice(0, shown).map(row)}</ul>
       ${(matches.length > shown || (hasMore && !wantsAll)) && html`<p><button onClick=${showMore}>Show more</button></p>`}
-      ${!version && items.some((item) => !item.firm) && html`<p class="hint">Items can be purged sooner if a disk or a quota fills up, unless the server protects its history.</p>`}
     `;
   }
   return html`

@@ -1,0 +1,20 @@
+"""Tells the applications from the persons in the history of an old store, which did not record the difference."""
+
+from msgspec.structs import replace
+
+from callfs.fs.devices import find_key
+from callfs.metadata.accounts import Key
+from callfs.metadata.history.authors import CONFIGURED, Actor
+from callfs.metadata.interfaces import IMetadataStore
+
+
+async def convert_actor(metadata: IMetadataStore, actor: Actor) -> Actor:
+    """
+    Return an actor of format 7 with its kind.
+
+    A key in the configuration may have signed S3 requests, so it counts as an application's. Its history then gives
+    way as it did before, and no working program runs out of space.
+    """
+    key = await find_key(metadata, actor.credential)
+    is_application = key.is_for_application if isinstance(key, Key) else actor.credential == CONFIGURED
+    return replace(actor, is_application=is_application)
