@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.wrk import LoadGenerator
+from tests.support.daemon import WITH_HISTORY
 from tests.support.raftcluster import RaftCluster, running_raft_cluster
 
 LoadedCluster = tuple[RaftCluster, dict[str, LoadGenerator]]
@@ -13,7 +14,7 @@ LoadedCluster = tuple[RaftCluster, dict[str, LoadGenerator]]
 DEFAULT_SETTINGS: dict[str, Any] = {
     "server": {"workers": "auto"},
     "backend": {"inline_max_size": "auto"},
-    "metadata_store": {"initial_keep": "7d"},
+    **WITH_HISTORY,
 }
 """The settings in which a new configuration differs from that of a test."""
 

@@ -96,8 +96,7 @@ def measure_overwrites(directory: Path, scale: Scale) -> Iterator[Figure]:
 
 def _set_up_home(version: str, load: LoadGenerator) -> None:
     node = load.node
-    protection = {"protect_history_for": "7d"} if version == "new" else {}
-    limits = {"protect_fresh_history": True, **protection}
+    limits = {} if version == "new" else {"protect_fresh_history": True, "protect_history_for": "7d"}
     node.write_config({"limits": limits, "backend": {"inline_max_size": "auto"}})
     node.restart()
     with Client(node.origin, node.internal_secret) as admin:

@@ -1,4 +1,4 @@
-"""Following the advice of ``callfs status`` ends each finding, on a node with the history settings of setup."""
+"""Following the advice of ``callfs status`` ends each finding, on a node with the default history."""
 
 import os
 import shutil
@@ -8,10 +8,9 @@ from contextlib import closing, contextmanager
 
 import pytest
 
-from callfs.client import Client
 from tests.acceptance.test_backup import command
-from tests.support.advice import SETUP_HISTORY, follows_advice
-from tests.support.daemon import callfs
+from tests.support.advice import follows_advice
+from tests.support.daemon import WITH_HISTORY, callfs
 from tests.support.damage import flip, sidecar_path
 from tests.support.waiting import eventually
 
@@ -20,10 +19,7 @@ SETTINGS = {"integrity": {"strict": True, "max_backup_age": 0}}
 
 @pytest.fixture
 def node(start_daemon):
-    node = start_daemon(SETTINGS)
-    with Client(node.origin, node.keys["carol"]) as admin:
-        admin.set_policy("/", history=SETUP_HISTORY)
-    return node
+    return start_daemon(SETTINGS | WITH_HISTORY)
 
 
 def steps(node):

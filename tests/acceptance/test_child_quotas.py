@@ -15,7 +15,7 @@ from tests.support.caller import Caller
 from tests.support.manual import block, shown
 from tests.support.raftcluster import RaftCluster, running_raft_cluster
 from tests.support.sftp import sftp_settings
-from tests.support.tiering import EAGER
+from tests.support.skipping_daemon import SKIPPING, skip
 from tests.support.tokens import KEY_SECRET, Holder, sign, signing_key
 from tests.support.waiting import eventually
 
@@ -115,10 +115,11 @@ def test_parallel_uploads_claim_the_quota_one_at_a_time(start_daemon):
         assert Counter(threads.map(send, deferred("dan"))) == {204: 2, 507: 14}
 
 
-def check_two_customers(admin, alice):
+def check_two_customers(admin, alice, nodes):
     """One customer fills the quota and churns. The other's files and trash stay as they are."""
     alice.mkdir("/app")
-    admin.set_policy("/app", child_quota={"bytes": 1000, "files": 5}, history={"keep": 3600, "overwrites": True})
+    admin.set_policy("/app", child_quota={"bytes": 1000, "files": 5}, history={"keep": 7 * 86_400})
+    skip(25 * 3600, *nodes)  # a new limit purges nothing for a day
     alice.write("/app/bob/deleted", bytes(900))
     alice.remove("/app/bob/deleted")
     for _ in range(12):
@@ -140,19 +141,19 @@ def check_two_customers(admin, alice):
 
 
 def test_two_customers_on_each_store(start_daemon, small_files):
-    node = start_daemon(small_files, launcher=EAGER)
+    node = start_daemon(small_files, launcher=SKIPPING)
     with Client(node.origin, node.keys["carol"]) as admin, Client(node.origin, node.keys["alice"]) as alice:
-        check_two_customers(admin, alice)
+        check_two_customers(admin, alice, [node])
 
 
 def test_two_customers_in_a_raft_cluster(tmp_path):
     def make(*arguments):
         cluster = RaftCluster(*arguments)
         for node in cluster.nodes:
-            node.launcher = EAGER
+            node.launcher = SKIPPING
         return cluster
 
     with running_raft_cluster(tmp_path, make=make) as cluster:
         one, other, _ = cluster.nodes
         with Client(one.origin, one.keys["carol"]) as admin, Client(other.origin, other.keys["alice"]) as alice:
-            check_two_customers(admin, alice)
+            check_two_customers(admin, alice, cluster.nodes)

@@ -7,7 +7,7 @@ import pytest
 from callfs.web.compression import MIN_BYTES, compress_listing
 from callfs.web.messages import Response
 from tests.acceptance.conftest import ROOMY_LIMITS
-from tests.support.daemon import Daemon
+from tests.support.daemon import WITH_HISTORY, Daemon
 from tests.support.s3_api import RawS3, s3_settings
 from tests.support.waiting import completed
 
@@ -19,7 +19,7 @@ NAMES = [f"{number:03}-{'long name ' * 20}".replace(" ", "_") for number in rang
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    settings = s3_settings({"metadata_store": {"initial_keep": "1h"}, "limits": ROOMY_LIMITS})
+    settings = s3_settings(WITH_HISTORY | {"limits": ROOMY_LIMITS})
     daemon = Daemon(tmp_path_factory.mktemp("node"), settings).start()
     client = daemon.client("carol")
     daemon.cursor = client.request("GET", "/v1/changes/").json()["cursor"]

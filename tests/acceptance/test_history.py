@@ -17,7 +17,7 @@ from tests.acceptance.test_permission_matrix import (
     own_directory,
     succeeded,
 )
-from tests.support.daemon import complete_lines
+from tests.support.daemon import WITH_HISTORY, complete_lines
 from tests.support.waiting import eventually
 
 DAY = 86_400
@@ -172,8 +172,8 @@ class TestPolicy:
         assert "no effect" in found.history_warnings[0]
         found = files.set_policy(f"{home}/sub", history={"keep": None})
         assert (found.history, found.history_warnings) == ({"overwrites": True}, ())
-        assert found.effective_history == {"keep": DAY, "overwrites": True, "firm": False}
-        assert found.history_sources == {"keep": home, "overwrites": f"{home}/sub", "firm": None}
+        assert found.effective_history == {"keep": DAY, "overwrites": True, "purgeable": False, "firm": False}
+        assert found.history_sources == {"keep": home, "overwrites": f"{home}/sub", "purgeable": "/", "firm": None}
 
     @pytest.mark.parametrize(
         ("change", "status"),
@@ -194,13 +194,13 @@ class TestPolicy:
 
     def test_a_new_installation(self, start_daemon, tmp_path):
         audit = tmp_path / "audit.log"
-        node = start_daemon({"metadata_store": {"initial_keep": "7d"}, "log": {"audit_path": str(audit)}})
+        node = start_daemon(WITH_HISTORY | {"log": {"audit_path": str(audit)}})
         with api.Client(node.origin, node.keys["carol"]) as admin:
             with api.Client(node.origin, admin.add_user("dave").key) as dave:
                 for content in (b"first", b"second"):
                     dave.write("/home/dave/file", content)
                     admin.write("/other", content)
-                assert (contents(dave, "/home/dave/file"), contents(admin, "/other")) == ([b"first"], [])
+                assert (contents(dave, "/home/dave/file"), contents(admin, "/other")) == ([b"first"], [b"first"])
             retention = admin.remove("/other")
             assert retention.expires_at - retention.retained_at == timedelta(days=7)
 
@@ -220,10 +220,10 @@ class TestPolicy:
             longer = http("PATCH", "/v1/policy/", {"history": {"keep": 9 * DAY}})
             eventually(lambda: b"max_retention" in longer(node.client("carol"), "", "").body)
 
-    def test_an_existing_store_ignores_initial_keep(self, start_daemon):
+    def test_a_stored_keep_of_zero_stays(self, start_daemon):
         node = start_daemon()
         node.client().stored("/file")
-        node.write_config({"metadata_store": {"initial_keep": "7d"}})
+        node.write_config(WITH_HISTORY)
         node.restart()
         assert node.client().delete("/file").get("X-CallFS-Version") is None
 
@@ -287,7 +287,7 @@ class TestFirmRetention:
         admin.mkdir(f"{vault}/sub")
         assert "no effect" in admin.set_policy(f"{vault}/sub", history={"keep": 0}).history_warnings[0]
         found = admin.set_policy(vault, history={"keep": None, "firm": None})
-        assert found.effective_history == {"keep": 90 * DAY, "overwrites": True, "firm": True}
+        assert found.effective_history == {"keep": 90 * DAY, "overwrites": True, "purgeable": False, "firm": True}
         assert (found.history, found.held_keep) == ({}, 90 * DAY)
         assert timedelta(days=89) < found.held_until - datetime.now(UTC) <= timedelta(days=90)
         assert admin.set_policy(vault, history={"keep": 90 * DAY, "firm": True}).held_until is None

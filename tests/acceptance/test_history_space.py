@@ -1,4 +1,4 @@
-"""Ordinary history gives way to writes on full disks, in full metadata stores and under quotas."""
+"""Purgeable history gives way to writes on full disks, in full metadata stores and under quotas."""
 
 import json
 import os
@@ -19,7 +19,7 @@ from callfs.client import Client
 from callfs.fs.thumbnails.cache import FILE_NAME
 from tests.support import tus
 from tests.support.advice import follows_advice
-from tests.support.daemon import callfs, merged
+from tests.support.daemon import WITH_HISTORY, callfs, merged
 from tests.support.images import plain
 from tests.support.mounts import SmallDisk
 from tests.support.postgres import PostgresServer
@@ -31,7 +31,6 @@ from tests.support.websocket import WebSocket, websocket_target
 MIB = 1 << 20
 SMALL = os.urandom(16_000)
 PURGED = "callfs_history_purged_early_bytes_total"
-KEEP = {"metadata_store": {"initial_keep": "1h"}}
 ON_DEMAND = {"server": {"min_free_bytes": "1MiB", "purge_below_bytes": 0}}
 """Only writes start a purge."""
 INLINE = {"backend": {"inline_max_size": "16KiB"}}
@@ -54,16 +53,27 @@ def database_on(disk):
 
 
 @pytest.fixture
-def start(start_daemon, disk):
-    """Starts a node that keeps history and sees the small disk."""
+def start_on_disk(start_daemon, disk):
+    """Starts a node that has the default history and sees the small disk."""
 
     def start(*settings):
-        combined = merged(KEEP, ON_DEMAND)
+        combined = merged(WITH_HISTORY, ON_DEMAND)
         for each in settings:
             combined = merged(combined, each)
         return start_daemon(combined, wrapper=disk.wrapper)
 
     return start
+
+
+@pytest.fixture
+def start(start_on_disk):
+    """Starts such a node, and lets all its history give way."""
+    return lambda *settings: make_purgeable(start_on_disk(*settings))
+
+
+def make_purgeable(node):
+    set_history(node, "/", purgeable=True)
+    return node
 
 
 def metric(node, name, /, **labels):
@@ -389,13 +399,14 @@ def test_redis_full_of_the_records_of_renames(start, redis):
 @pytest.mark.full
 @pytest.mark.parametrize("disk", [160], indirect=True)
 def test_raft_counts_free_pages(tmp_path, disk):
-    settings = merged(KEEP, INLINE) | {"raft": {"data_dir": str(disk.folder / "raft")}}
+    settings = merged(WITH_HISTORY, INLINE) | {"raft": {"data_dir": str(disk.folder / "raft")}}
     cluster = RaftCluster(tmp_path / "cluster", nodes=1)
     (node,) = cluster.nodes
     node.wrapper = tuple(disk.wrapper)
     node.write_config(merged(settings, {"server": {"min_free_bytes": "4MiB"}}))
     with closing(cluster):
         cluster.start()
+        make_purgeable(node)
         paths = [discard(node.client(), f"/{number:03}", SMALL) for number in range(200)]
         disk.fill(leave_bytes=7 * MIB)
         eventually(lambda: events(node, "history_purged_early"), within_seconds=20, what="the purge")
@@ -413,8 +424,8 @@ def test_postgres_on_a_full_disk(start_daemon, request):
     request.addfinalizer((server := PostgresServer(disk=disk)).close)
     server.start()
     server.execute(f"CREATE TABLESPACE small LOCATION '{folder}'")
-    store = {"type": "postgres", "dsn": server.dsn(options="-cdefault_tablespace=small"), "initial_keep": "1h"}
-    node = start_daemon(INLINE | {"metadata_store": store})
+    store = {"type": "postgres", "dsn": server.dsn(options="-cdefault_tablespace=small")}
+    node = make_purgeable(start_daemon(merged(WITH_HISTORY | INLINE, {"metadata_store": store})))
     alice = node.client()
     for number in range(600):
         alice.stored(f"/old/{number:03}", SMALL)
@@ -440,15 +451,14 @@ def test_postgres_on_a_full_disk(start_daemon, request):
 
 
 def test_a_quota_limits_a_users_history(start_daemon):
-    node = start_daemon(KEEP)
+    node = make_purgeable(start_daemon(WITH_HISTORY))
     alice, bob = node.client(), node.client("bob")
     with Client(node.origin, node.keys["carol"]) as admin:
         admin.set_user("alice", quota={"bytes": 4500, "files": 2})
     discard(bob, "/bobs", bytes(1000))
     alice.stored("/live", bytes(1000))
     paths = [discard(alice, f"/{number}", bytes(1000)) for number in range(6)]
-    node.restart()
-    eventually(lambda: metric(node, PURGED, reason="quota") == 3000, what="the purge")
+    assert metric(node, PURGED, reason="quota") == 3000
     assert trash(node.client("carol")) == [*paths[3:], "/bobs"]
     logged = eventually(lambda: events(node, "history_purged_early"), what="the log event, which comes last")
     assert {event["user"] for event in logged} == {"alice"}
@@ -457,13 +467,13 @@ def test_a_quota_limits_a_users_history(start_daemon):
 @pytest.fixture
 def cluster(tmp_path, disk):
     """Three nodes, of which the last has its blobs on the small disk. Its history fills that disk."""
-    nodes = RaftCluster(tmp_path / "cluster", merged(KEEP, ON_DEMAND))
+    nodes = RaftCluster(tmp_path / "cluster", merged(WITH_HISTORY, ON_DEMAND))
     first, _, small = nodes.nodes
     small.wrapper = tuple(disk.wrapper)
     small.write_config(merged(blobs_on(disk), {"server": {"workers": 2}}))
     try:
         nodes.start()
-        first.keep_single_copies()
+        make_purgeable(first).keep_single_copies()
         discard(first.client(), "/elsewhere", bytes(4 * MIB))
         for number in range(4):
             discard(small.client(), f"/{number}", bytes(4 * MIB), "backend=localfs")  # pinned, so not rebalanced
@@ -545,11 +555,11 @@ def test_thumbnails_are_discarded_before_history(start, disk, purge_below):
 
 @follows_advice("callfs.daemon.health", "free up space")
 @follows_advice("callfs.jobs.health.machine", "callfs trash empty")
-def test_freeing_space_ends_the_findings_of_a_full_disk(start, disk):
+def test_freeing_space_ends_the_findings_of_a_full_disk(start_on_disk, disk):
     def findings():
         return str(node.client("carol").request("GET", "/v1/status").json())
 
-    node = start(blobs_on(disk))
+    node = start_on_disk(blobs_on(disk))
     node.client().stored("/large", bytes(4 * MIB))
     disk.fill(leave_bytes=0)
     eventually(lambda: "free up space, or check" in findings() and "callfs trash empty" in findings())

@@ -23,7 +23,7 @@ from callfs.config.secret import Secret
 from callfs.formats import FORMAT
 from callfs.fs.links.tokens import LinkTokens
 from tests.support.advice import follows_advice
-from tests.support.daemon import Daemon, callfs, callfs_begun
+from tests.support.daemon import WITH_HISTORY, Daemon, callfs, callfs_begun
 from tests.support.http import Client
 from tests.support.minimal import PRINTED_AUTH, PRINTED_INTERNAL, PRINTED_KEY, PRINTED_LINK_SECRET
 from tests.support.namespaces import Network, SpreadRaftCluster
@@ -283,7 +283,7 @@ def test_the_link_secret_does_not_yield_the_cookie_of_a_password(start_daemon):
 
 
 def test_the_link_secret_does_not_decrypt_a_cursor(start_daemon):
-    node = start_daemon({"auth": PRINTED_AUTH, "server": {"workers": 2}, "metadata_store": {"initial_keep": "1d"}})
+    node = start_daemon(WITH_HISTORY | {"auth": PRINTED_AUTH, "server": {"workers": 2}})
     alice, target = node.client(), "/v1/history/?recursive=true&limit=1"
     for path in ("/a", "/b", "/c"):
         assert alice.delete(alice.stored(path)).status == 204

@@ -1,4 +1,4 @@
-"""With ``limits.protect_history_for``, a really full disk, store or quota refuses writes and allows a recovery."""
+"""A really full disk, store or quota refuses writes to keep a person's history, and allows a recovery."""
 
 import json
 import os
@@ -21,15 +21,15 @@ from tests.acceptance.test_history_space import (
     database_on,
     discard,
     disk,
+    make_purgeable,
     metric,
-    set_history,
-    start,
+    start_on_disk,
     trash,
 )
 from tests.support import tus
 from tests.support.advice import follows_advice
 from tests.support.caller import Caller, write_file
-from tests.support.daemon import callfs, child_environment, merged
+from tests.support.daemon import WITH_HISTORY, callfs, child_environment, merged
 from tests.support.forking import run
 from tests.support.mounts import SmallDisk
 from tests.support.postgres import PostgresServer
@@ -38,10 +38,9 @@ from tests.support.receivers import HURRIED, HttpReceiver
 from tests.support.sftp import sftp_settings
 from tests.support.waiting import eventually
 
-__all__ = ["disk", "start"]
+__all__ = ["disk", "start_on_disk"]
 
-USERS = {"metadata_store": {"initial_keep": "7d"}}
-PROTECTED = USERS | {"limits": {"protect_history_for": "7d"}}
+PERIOD = {"limits": {"protect_history_for": "7d"}}
 SHARDS = {"erasure": {"enabled": True}}
 PASSWORD = "a long enough password"
 
@@ -86,10 +85,9 @@ def remote(node, client, *words):
 
 @follows_advice("callfs.jobs.health.refusals", "revoke its key and roll back", "raise the quota", "add space")
 @pytest.mark.parametrize("directory", ["/home/dave", "/share"])
-def test_recovery_with_a_full_quota_allowance_and_disk(start, disk, directory):
+def test_recovery_with_a_full_quota_allowance_and_disk(start_on_disk, disk, directory):
     server = {"server": {"workers": 2, "min_free_bytes": "8MiB"}}
-    node = start(blobs_on(disk), database_on(disk), PROTECTED, server)
-    set_history(node, "/", overwrites=True)
+    node = start_on_disk(blobs_on(disk), database_on(disk), server)
     dave, admin = add_dave(node, "4MiB"), node.client("carol")
     remote(node, admin, "mkdir", "/share", "--share-with", "dave", "--share-with", "bob")
     send(admin, "PUT", "/v1/users/dave/password", password=PASSWORD)
@@ -132,8 +130,7 @@ def test_recovery_with_a_full_quota_allowance_and_disk(start, disk, directory):
 @follows_advice("callfs.jobs.health.refusals", "callfs trash empty PATH --key ID")
 @pytest.mark.parametrize("directory", ["/home/dave", "/share"])
 def test_destroying_a_devices_junk_allows_writes_again(start_daemon, directory):
-    node = start_daemon(PROTECTED)
-    set_history(node, "/", overwrites=True)
+    node = start_daemon(WITH_HISTORY)
     dave, admin = add_dave(node, "4000B"), node.client("carol")
     remote(node, admin, "mkdir", "/share", "--share-with", "dave")
     key = send(dave, "POST", "/v1/keys").json()
@@ -160,17 +157,13 @@ def refusal_of_a_directory(client):
     return eventually(refusals)[0]
 
 
-@follows_advice("callfs.cli.doctor", "set limits.protect_history_for")
-def test_the_doctors_advice_protects_the_history_from_every_kind_of_upload(start, disk):
-    earlier_setup = {"limits": {"protect_fresh_history": True}, "server": {"workers": 2}}
-    node = start(blobs_on(disk), sftp_settings(), earlier_setup, SHARDS)
-    noted = command(node, "doctor")
-    assert [line[:4] for line in noted.stdout.splitlines() if "protect_history_for" in line] == ["NOTE"]
-    node.write_config({"limits": {"protect_history_for": "7d"}})
-    node.signal(signal.SIGHUP)
-    eventually(lambda: "reloaded" in node.log_text())
-    quiet = command(node, "doctor")
-    assert ("protect_history_for" in quiet.stdout, quiet.returncode) == (False, noted.returncode)
+@pytest.mark.parametrize("is_purgeable", [False, True], ids=["default", "protect_history_for"])
+def test_the_history_is_protected_from_every_kind_of_upload(start_on_disk, disk, is_purgeable):
+    node = start_on_disk(blobs_on(disk), sftp_settings(), {"server": {"workers": 2}}, SHARDS)
+    if is_purgeable:
+        make_purgeable(node).write_config(PERIOD)
+        node.signal(signal.SIGHUP)
+        eventually(lambda: "reloaded" in node.log_text())
     with closing(Caller(node, "alice")) as alice:
         paths = [discard(alice, f"/{number}", bytes(4 * MIB)) for number in range(4)]
         disk.fill(leave_bytes=MIB)
@@ -182,8 +175,8 @@ def test_the_doctors_advice_protects_the_history_from_every_kind_of_upload(start
         assert trash(alice)[:4] == paths
 
 
-def test_a_permanent_deletion_needs_no_space(start, disk):
-    node = start(blobs_on(disk), database_on(disk), PROTECTED)
+def test_a_permanent_deletion_needs_no_space(start_on_disk, disk):
+    node = start_on_disk(blobs_on(disk), database_on(disk))
     alice = node.client()
     alice.stored("/live", SMALL)
     assert alice.delete("/live").get("x-callfs-retained-unless-full") is None
@@ -201,8 +194,7 @@ def test_a_permanent_deletion_needs_no_space(start, disk):
 
 def test_redis_keeps_the_memory_for_a_rollback(start_daemon, redis):
     store = {"metadata_store": {"type": "redis", "redis_addr": redis.address}}
-    node = start_daemon(merged(PROTECTED | INLINE, store))
-    set_history(node, "/", overwrites=True)
+    node = start_daemon(merged(WITH_HISTORY | INLINE, store))
     alice = node.client()
     alice.stored("/d/f", SMALL)
     before = datetime.now(UTC)
@@ -231,7 +223,7 @@ def test_postgres_keeps_the_space_for_deletions_and_a_rollback(start_daemon, req
     server.start()
     server.execute(f"CREATE TABLESPACE small LOCATION '{folder}'")
     store = {"type": "postgres", "dsn": server.dsn(options="-cdefault_tablespace=small")}
-    node = stack.enter_context(closing(start_daemon(merged(PROTECTED | INLINE, {"metadata_store": store}))))
+    node = stack.enter_context(closing(start_daemon(merged(WITH_HISTORY | INLINE, {"metadata_store": store}))))
     alice = node.client()
     for number in range(20):
         discard(alice, f"/old/{number}", SMALL)
@@ -253,7 +245,7 @@ def test_postgres_keeps_the_space_for_deletions_and_a_rollback(start_daemon, req
 
 def test_the_administrator_is_notified(start_daemon):
     with HttpReceiver() as receiver:
-        node = start_daemon(PROTECTED | {"notifications": {"urls": [receiver.url]}}, launcher=HURRIED)
+        node = start_daemon(WITH_HISTORY | {"notifications": {"urls": [receiver.url]}}, launcher=HURRIED)
         dave = add_dave(node, "1000B")
         for name in "ab":
             discard(dave, f"/home/dave/{name}", bytes(1000))
@@ -264,10 +256,11 @@ def test_the_administrator_is_notified(start_daemon):
 def test_a_node_without_the_setting_obeys_the_others(tmp_path, disk):
     with closing(RaftCluster(tmp_path / "cluster", nodes=2)) as cluster:
         protecting, full = cluster.nodes
-        protecting.write_config(PROTECTED | SHARDS)
+        protecting.write_config(WITH_HISTORY | PERIOD | SHARDS)
         full.wrapper = tuple(disk.wrapper)
-        full.write_config(USERS | SHARDS | ON_DEMAND | blobs_on(disk))
+        full.write_config(WITH_HISTORY | SHARDS | ON_DEMAND | blobs_on(disk))
         cluster.start()
+        make_purgeable(protecting)
         pinned = "erasure=true&instances=node-2"
         now = datetime.now(UTC).timestamp()
         eventually(
@@ -294,8 +287,7 @@ def test_a_node_without_the_setting_obeys_the_others(tmp_path, disk):
     ids=", ".join,
 )
 def test_an_editors_saves_are_thinned_instead_of_refused(start_daemon, steps):
-    node = start_daemon(PROTECTED)
-    set_history(node, "/", overwrites=True)
+    node = start_daemon(WITH_HISTORY)
     dave = add_dave(node, "4000B")
     dave.stored("/home/dave/f", bytes(999))
     for method, name, *to in map(str.split, steps * 20):

@@ -10,10 +10,9 @@ import pytest
 
 from callfs.client import BadRequest, Client, QuotaExceeded
 from tests.acceptance import test_permission_matrix as matrix
-from tests.support.daemon import callfs
+from tests.support.daemon import WITH_HISTORY, callfs
 from tests.support.manual import block
 from tests.support.raftcluster import running_raft_cluster
-from tests.support.waiting import eventually
 from tests.support.websocket import WebSocket, websocket_target
 
 MIB = 1 << 20
@@ -132,9 +131,11 @@ def test_a_cluster_that_loses_each_node(tmp_path):
 
 
 def test_a_quota_below_the_usage_warns(start_daemon):
-    node = start_daemon({"metadata_store": {"initial_keep": "7d"}})
+    node = start_daemon(WITH_HISTORY)
     for name in "ab":
         node.client().stored(f"/d/{name}", bytes(100))
+    assert "unless" not in run(node, f"callfs rm {node.client().stored('/protected', b'')}", user="alice")
+    run(node, "callfs policy set /d --purgeable")
     assert ", unless a disk fills up. " in run(node, "callfs rm /d/a", user="alice")
     assert "Warning" not in run(node, "callfs user set alice --quota 200B")
     assert "with the history (50 B over the limit of 150 B)" in run(node, "callfs user set alice --quota 150B")
@@ -159,8 +160,8 @@ def test_concurrent_uploads_stay_within_the_quota(start_daemon, tmp_path):
     assert run(node, "callfs du -b /many").split()[0] == "900000"
 
 
-def test_every_front_end_protects_fresh_history(start_daemon):
-    node = start_daemon({"metadata_store": {"initial_keep": "7d"}, "limits": {"protect_fresh_history": True}})
+def test_every_front_end_protects_the_history(start_daemon):
+    node = start_daemon(WITH_HISTORY)
     run(node, "callfs user set alice --quota 1000")
     alice = node.client()
     with Client(node.origin, alice.key) as client:
@@ -190,14 +191,14 @@ def test_every_front_end_protects_fresh_history(start_daemon):
 
 
 def test_an_early_purge_is_reported(start_daemon):
-    node = start_daemon({"metadata_store": {"initial_keep": "7d"}})
+    node = start_daemon(WITH_HISTORY)
+    run(node, "callfs policy set / --purgeable")
     run(node, "callfs user set alice --quota-files 1")
     with Client(node.origin, node.keys["alice"]) as alice:
         for number in range(9):
             alice.write(f"/d/{number}", b"x")
             alice.remove(f"/d/{number}")
-        node.restart()
-    eventually(lambda: "/d/6" in run(node, "callfs trash ls /d --purged", user="alice"), what="the purge")
+    assert "/d/6" in run(node, "callfs trash ls /d --purged", user="alice")
     listed = run(node, "callfs trash ls /d --json", user="alice").splitlines()
     assert [json.loads(line)["path"] for line in listed[:2]] == ["/d/7", "/d/8"]
     assert re.fullmatch("callfs trash ls: /d/0, deleted .*, was purged before it expired", listed[2])
@@ -207,7 +208,7 @@ def test_an_early_purge_is_reported(start_daemon):
     losses = run(node, "callfs trash ls /d --purged --json", user="alice").splitlines()
     assert [json.loads(line)["path"] for line in losses] == [f"/d/{number}" for number in range(7)]
     assert len(node.client().request("GET", "/v1/history/d?recursive=true").json()["purged"]) == 7
-    assert "7 files (7 B) purged early" in run(node, "callfs status", 1)
-    assert "quota_purge" in [
-        each["alarm"] for each in node.client("carol").request("GET", "/v1/status").json()["findings"]
-    ]
+    findings = node.client("carol").request("GET", "/v1/status").json()["findings"]
+    (reported,) = (each for each in findings if each["code"] == "history_purged_early")
+    assert "7 files (7 B) purged early" in str(reported)
+    assert (reported["alarm"], reported["needs_action"]) == (None, False)

@@ -39,7 +39,7 @@ from callfs.permissions import Access
 from tests.acceptance.s3_api.test_public_reads import document, statement
 from tests.acceptance.test_backup import Place, command
 from tests.support.archives import unpack
-from tests.support.daemon import Daemon, callfs_begun
+from tests.support.daemon import WITH_HISTORY, Daemon, callfs_begun
 from tests.support.disk_calls import DiskCalls
 from tests.support.forking import run
 from tests.support.s3_api import s3_client, s3_settings
@@ -49,7 +49,7 @@ from tests.support.waiting import eventually
 PAGE = 4096
 SETTINGS = {
     "backend": {"inline_max_size": "16KiB"},
-    "metadata_store": {"initial_keep": "7d"},
+    **WITH_HISTORY,
     "erasure": {"enabled": True},
 }
 KILLED_AT_RENAME = """

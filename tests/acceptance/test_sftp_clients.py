@@ -24,7 +24,7 @@ LARGE = os.urandom(5_000_003)
 @pytest.fixture(scope="module")
 def daemon(tmp_path_factory):
     settings = {
-        "limits": ROOMY_LIMITS | {"protect_fresh_history": True},
+        "limits": ROOMY_LIMITS,
         "server": {"workers": 2},
         **sftp_settings(),
     }

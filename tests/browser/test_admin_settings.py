@@ -118,7 +118,7 @@ def test_a_quota_for_each_subfolder(blank, daemon, admin, home):
     button(blank, "Edit quota of each subfolder").click()
     dialog(blank).get_by_label("Maximum size").fill("500 MB")
     button(dialog(blank), "Save").click()
-    expect(dialog(blank)).to_contain_text("are purged within minutes")
+    expect(dialog(blank)).to_contain_text("are purged after a day")
     assert admin.policy(home).child_quota == {}
     button(blank, "Apply").click()
     expect(row(quota_table(blank, "Quota of each subfolder"), "Maximum size")).to_contain_text("500 MBThis folder")
@@ -137,6 +137,15 @@ def test_history_quota_and_access(blank, start_daemon):
         dialog(blank).get_by_label("Keep old versions").select_option("Yes")
         submit(blank, "Save")
         expect(blank.get_by_text("Overwrites has no effect while keep is 0")).to_be_visible()
+
+        button(blank, "Edit history").click()
+        dialog(blank).get_by_label("Purge when space is short").select_option("Yes")
+        button(dialog(blank), "Save").click()
+        expect(dialog(blank)).to_contain_text("Reduce the history?")
+        button(blank, "Apply").click()
+        expect(row(blank, "Purge when space is short")).to_contain_text("YesThis folder")
+        admin.set_policy("/backups", history={"purgeable": None})
+        blank.reload()
 
         button(blank, "Edit history").click()
         dialog(blank).get_by_label("Keep deleted files for").fill("30 d")

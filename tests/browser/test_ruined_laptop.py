@@ -1,5 +1,5 @@
 """
-A laptop ruins a nearly full home and share for three days, on a server with the settings of the home guide.
+A laptop ruins a nearly full home and share for three days, on a server with the default history.
 
 Its owner gets everything back in the web UI, and another member's work stays.
 """
@@ -11,7 +11,6 @@ from contextlib import ExitStack, closing
 from urllib.parse import quote
 
 import pytest
-import yaml
 from playwright.sync_api import expect
 
 from callfs.client import Client
@@ -20,8 +19,7 @@ from tests.browser.test_signing_in import PASSWORD, enter_password
 from tests.model.workday.clock import SkippedTime
 from tests.support.browser import button, dialog, visit, window
 from tests.support.caller import Caller
-from tests.support.daemon import merged
-from tests.support.manual import block
+from tests.support.daemon import WITH_HISTORY, merged
 from tests.support.mounts import SmallDisk
 from tests.support.waiting import eventually
 
@@ -41,7 +39,6 @@ class Household:
     def __init__(self, node, stack, quota_bytes):
         self.node, self.time, self.expected, self.statuses = node, SkippedTime(node.folder), {}, []
         self.admin = admin = stack.enter_context(Client(node.origin, node.keys["carol"]))
-        admin.set_policy("/", history={"overwrites": True})
         self.dana, self.erin = (
             stack.enter_context(Client(node.origin, admin.add_user(name, quota={"bytes": quota_bytes}).key))
             for name in ("dana", "erin")
@@ -99,10 +96,10 @@ def household(request, start_daemon, tmp_path, needs_root):
         settings = {
             "server": {"workers": 1, "min_free_bytes": "20MiB", "purge_below_bytes": "26MiB"},
             "backend": {"localfs_root_path": str(disk.folder / "data"), "inline_max_size": "auto"},
-            "metadata_store": {"sqlite_path": str(disk.folder / "callfs.sqlite3"), "initial_keep": "7d"},
+            "metadata_store": {"sqlite_path": str(disk.folder / "callfs.sqlite3")},
             "limits": ROOMY_LIMITS,
         }
-        settings = merged(settings, yaml.safe_load(block("home-server", "protect_fresh_history")))
+        settings = merged(WITH_HISTORY, settings)
         launcher = (sys.executable, "-m", "tests.model.workday.server")
         yield Household(start_daemon(settings, wrapper=disk.wrapper, launcher=launcher), stack, quota_bytes)
 

@@ -9,7 +9,6 @@ from playwright.sync_api import expect
 from callfs.client import Client
 from tests.support.accessibility import assert_accessible
 from tests.support.browser import PHONE, button, dialog, entry, select, set_constant, sign_in
-from tests.support.waiting import eventually
 
 WEEK = 7 * 86_400
 
@@ -200,13 +199,13 @@ def test_empty_trash(blank, start_daemon):
 def test_purged_items_are_named(page, daemon, admin):
     name = f"full-{secrets.token_hex(4)}"
     key = admin.add_user(name, quota={"files": 1}).key
-    admin.set_policy(f"/home/{name}", history={"keep": WEEK})
+    admin.set_policy(f"/home/{name}", history={"keep": WEEK, "purgeable": True})
     admin.set_grants(f"/home/{name}", {"user:alice": "write"})
     with Client(daemon.origin, key, tls=ssl.create_default_context(cafile=daemon.cert_path)) as user:
-        for number in range(3):
+        for number in range(4):  # the last write finds more than twice the quota in the history
             user.write(f"/home/{name}/{number}.txt", b"")
             user.remove(f"/home/{name}/{number}.txt")
-    eventually(lambda: list(admin.losses(f"/home/{name}", recursive=True)), within_seconds=30)
+    assert list(admin.losses(f"/home/{name}", recursive=True))
     open_trash(page, f"/home/{name}")
     page.get_by_text("1 item purged early").click()
     expect(row(page, f"/home/{name}/0.txt")).to_be_visible()

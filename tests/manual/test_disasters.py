@@ -82,7 +82,7 @@ def add_second_factor(machine):
 def set_up(machine, offsite, receiver):
     """Answer the questions, and put everything that the setup says to keep on the stick."""
     machine.write("/root/offsite.crt", offsite.read("/opt/tls.crt"))
-    answers = ["files.example.org", "self-signed", PASSWORD, PASSWORD, "/mnt/backup/callfs", "y"]
+    answers = ["files.example.org", "self-signed", PASSWORD, PASSWORD, "/mnt/backup/callfs"]
     answers += ["y", "/mnt/usb/callfs.keys", "y", "", receiver.url, "", "y", "n", "y"]
     command = block("home-server", section="Set up the server")
     session = machine.run(f"on-terminal {command}", typed="\n".join(answers))

@@ -138,7 +138,7 @@ def test_setup_never_replaces_a_key(node):
 
     blob = node.run("find /var/lib/callfs/blobs -type f").strip()
     node.run(f"chmod 0 {blob}")
-    answers = ["files.example.org", "self-signed", "none", "n", "y", "/mnt/usb", COPY, "", "", "n", "n", "y"]
+    answers = ["files.example.org", "self-signed", "none", "y", "/mnt/usb", COPY, "", "", "n", "n", "y"]
     terminal = "on-terminal callfs setup --password-file /run/password"
     assert node.attempt(terminal, typed="\n".join(answers))
     assert re.search(r"not encrypted; correct that.*\n  /large: ", node.output), node.output

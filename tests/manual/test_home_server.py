@@ -55,7 +55,7 @@ def set_up(node, pebble):
     node.run("systemctl enable --now callfs")  # as the package does
     setup = block("home-server", section="Set up the server")
     answers = ["files.example.org", "acme", "admin@example.org", PASSWORD, PASSWORD, "/mnt/backup/callfs"]
-    answers += ["y", "n", "/mnt/usb/callfs.recovery", "", "", "", "n", "n", "y"]
+    answers += ["n", "/mnt/usb/callfs.recovery", "", "", "", "n", "n", "y"]
     session = node.run(f"on-terminal {setup}", typed="\n".join(answers))
     expected = ".*".join(map(re.escape, shown("home-server", setup).split("...\n")))
     assert re.fullmatch(expected, re.sub(r" +\n", "\n", session), re.DOTALL), session

@@ -105,7 +105,7 @@ def test_a_terminal_asks_again(node):
     occupy(node, 443)
     password = "correct horse battery"
     answers = ["missing.example.org", "Files.Example.org.", "443", "8443", "other", "self-signed", "short", "short"]
-    answers += [password, password, "backups", "none", "", "", "", "https://127.0.0.1:1/secret", "y", "n"]
+    answers += [password, password, "backups", "none", "", "", "https://127.0.0.1:1/secret", "y", "n"]
     before = node.run(STATE)
     assert node.attempt("on-terminal callfs setup", typed="\n".join([*answers, "n"]))
     assert node.output.count("Error: ") == 6
@@ -113,14 +113,16 @@ def test_a_terminal_asks_again(node):
     kept = node.read("/run/callfs-setup.answers")
     assert (password in kept, "secret" in kept) == (False, False)
     fail(node, "callfs setup --yes", 2, "specify --host")
-    session = node.run("on-terminal callfs setup", typed="\n".join([*[""] * 3, password, password, *[""] * 7, "y"]))
+    session = node.run("on-terminal callfs setup", typed="\n".join([*[""] * 3, password, password, *[""] * 6, "y"]))
     assert ("sftp://files.example.org:2022" in session, "S3 API is at" in session) == (True, False)
     assert not node.path("/run/callfs-setup.answers").exists()
     assert "https://files.example.org:8443/. Sign in" in session
     assert "There are no nightly backups" in session
-    assert yaml.safe_load(node.read("/etc/callfs/config.yaml"))["limits"]["protect_history_for"] == "7d"
+    assert "limits" not in yaml.safe_load(node.read(CONFIG))
     assert "Nothing to change." in node.run("on-terminal callfs setup", typed="\n" * 6)
     fail(node, "callfs setup --yes --protect-history-for 7", 2, "is not a duration")
+    node.run("callfs setup --yes --protect-history-for 7d")
+    assert yaml.safe_load(node.read(CONFIG))["limits"]["protect_history_for"] == "7d"
     assert 'protect_history_for: "0s"' in node.run("callfs setup --yes --dry-run --protect-history-for 0")
 
 
@@ -155,7 +157,8 @@ def test_an_existing_server_keeps_what_it_has(node):
     directory = "/srv/a \"b\" 100% $HOME \\n 'é'"
     node.write("/run/directory", directory)
     command = f'SUDO_USER=ann {SETUP} {write_pair(node, "/opt/own")} --backup-dir "$(cat /run/directory)"'
-    assert "use --server local" in node.run(f"CALLFS_LIMITS__PROTECT_FRESH_HISTORY=true {command}")
+    command += " --protect-history-for 7d"
+    assert "use --server local" in node.run(f"CALLFS_LIMITS__PROTECT_HISTORY_FOR=7d {command}")
 
     after = node.path(CONFIG).read_bytes().decode()
     assert after.count("\n") == after.count("\r\n")
@@ -163,12 +166,12 @@ def test_an_existing_server_keeps_what_it_has(node):
         '  listen_addr: "127.0.0.1:8443"',
         "limits: {auth_failures: 20}  # by hand",
     ]
-    assert yaml.safe_load(after)["limits"] == {"auth_failures": 20, "protect_fresh_history": True}
+    assert yaml.safe_load(after)["limits"] == {"auth_failures": 20, "protect_history_for": "7d"}
     assert node.run(f"stat -c '%a %U %G' {CONFIG}") == "640 root callfs\n"
     policy = node.run(
         'curl -fsS --cacert /opt/own.crt -H "Authorization: Bearer $KEY" \\\nhttps://files.example.org/v1/policy/'
     )
-    assert json.loads(policy)["history"] == {"keep": 90 * 86_400, "overwrites": True}
+    assert json.loads(policy)["history"] == {"keep": 90 * 86_400, "overwrites": False, "purgeable": False}
     assert json.loads(node.read(".config/callfs/servers.json"))["default"] == elsewhere["default"]
     node.run("callfs whoami local; HOME=/home/ann setpriv --reuid ann --regid ann --clear-groups callfs whoami")
     assert node.run("find /home/ann ! -user ann") == ""
@@ -272,8 +275,8 @@ def test_the_running_node_must_have_the_settings(node):
     output = node.run(f"{on_first(node, 'reload', 'exit')} callfs setup --yes {write_pair(node, '/opt/own')}")
     assert ("Reload the service" in output, "the reload has not taken effect" in output) == (True, True)
     node.run("curl -fsS --cacert /opt/own.crt https://files.example.org/health/ready")
-    node.configure({"limits": {"protect_fresh_history": False}})
-    assert "Restart the service" in node.run("callfs setup --dry-run"), "its reload could not be verified"
+    output = node.run("callfs setup --dry-run --protect-history-for 7d")
+    assert "Restart the service" in output, "its reload could not be verified"
 
 
 def test_existing_and_running_backups_are_reported(node):

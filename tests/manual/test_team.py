@@ -1,19 +1,14 @@
 """The pages on teams and permissions."""
 
 import pytest
-import yaml
 from playwright.sync_api import expect
 
 from tests.manual.test_cluster_setup import start_on_one_machine
 from tests.support.browser import button, chromium, entry, sign_in, use_served_modules, window
-from tests.support.daemon import merged
 from tests.support.home_server import URL
-from tests.support.machine import CONFIG
 from tests.support.manual import block, blocks, fill, shown
 
 pytestmark = pytest.mark.timeout(300)
-
-RECOMMENDED_POLICY = "callfs policy set / --overwrites"
 
 
 def add_people(machine):
@@ -26,11 +21,9 @@ def add_people(machine):
 def test_set_up_a_team(new_machine):
     """A share, a limited key and a removal take effect on another Raft node. The user has no configuration."""
     machine = new_machine()
-    machine.run("export CALLFS_LIMITS__PROTECT_FRESH_HISTORY=true")
     start_on_one_machine(machine)
     configuration = machine.read("node-1/config.yaml")
     machine.run('echo "$KEY" | callfs login "$BASE"')
-    machine.run(RECOMMENDED_POLICY)
     add_people(machine)
     machine.run(block("home-server", "callfs mkdir"))
     machine.run("callfs user add ci; callfs grant /family ci write")
@@ -57,8 +50,6 @@ def test_set_up_a_team(new_machine):
 @pytest.mark.tools
 def test_a_working_day(server):
     """Two people edit one document in turn, the share is renamed, and a rollback restores the morning's state."""
-    configured = yaml.safe_load(server.read(CONFIG))
-    assert merged(configured, yaml.safe_load(block("home-server", "protect_fresh_history"))) == configured
     server.run(block("home-server", "callfs mkdir"))
     keys = {name: server.run(f"callfs key create --user {name}").strip() for name in ("alice", "bob", "erin")}
 

@@ -353,12 +353,13 @@ class Scenario:
     def add_early_purge(self):
         """Add the record of a deleted file that its user's quota has purged."""
         with Client(self.node.origin, self.admin.add_user("judy", quota={"bytes": 100}).key) as judy:
+            judy.set_policy("/home/judy", history={"purgeable": True})
             for name in ("purged", "second", "third"):  # The history may take twice the quota.
                 eventually(lambda: judy.usage("/home/judy").bytes == 0, within_seconds=30, what="a free quota")
                 judy.write(f"/home/judy/{name}.bin", bytes(90))
                 judy.remove(f"/home/judy/{name}.bin")
         eventually(lambda: list(self.admin.losses(recursive=True)), within_seconds=60, what="the early purge")
-        self.admin.set_user("judy", quota={"bytes": 1000})  # Otherwise more is purged after a day.
+        self.admin.set_user("judy", quota={"bytes": 1000})
 
     def add_public_buckets(self):
         """Add a bucket policy, ACLs, the right to publish, a public access block and the checksums of parts."""

@@ -23,7 +23,7 @@ _TRUST = f"export {{SSL_CERT_FILE,CURL_CA_BUNDLE,AWS_CA_BUNDLE}}={_CERTIFICATE}"
 _SETUP = f"""
 mkdir -p /mnt/backup /mnt/usb
 echo {PASSWORD} | callfs setup --yes --host files.example.org --certificate self-signed --password-file - \\
-    --backup-dir {BACKUPS} --sharing explicit --protect-history-for 7d --recovery-file /mnt/usb/callfs.recovery
+    --backup-dir {BACKUPS} --sharing explicit --recovery-file /mnt/usb/callfs.recovery
 """
 _STATE = "/etc/callfs /etc/systemd/system/callfs* /run/*.enabled /var/lib/callfs /mnt/backup /mnt/usb ~"
 _AS_ALICE = "export XDG_CONFIG_HOME=~/.alice"

@@ -12,6 +12,7 @@ from botocore.exceptions import ClientError
 
 from callfs import client as api
 from tests.acceptance.test_permission_levels import call
+from tests.support.daemon import WITH_HISTORY
 from tests.support.s3_api import error_of, new_bucket, refused, s3_client
 
 
@@ -352,7 +353,7 @@ def test_rest_and_webdav_add_versions_and_markers(s3, alice, versioned):
 
 
 def test_a_rollback_leaves_versioned_buckets_alone(start_s3):
-    daemon = start_s3({"metadata_store": {"initial_keep": "1d"}})
+    daemon = start_s3(WITH_HISTORY)
     s3, carol = s3_client(daemon), daemon.client("carol")
     set_versioning(s3, bucket := new_bucket(s3))
     old = put(s3, bucket, body=b"old")

@@ -26,7 +26,7 @@ def start(start_on_disk):
         node = start_on_disk(merged(bucket_settings(tier_below_free="10MiB"), settings or {}))
         assert node.client().request("PUT", "/v1/files/archive/pinned?backend=localfs", b"pinned").status == 201
         node.client().stored("/elsewhere", b"no policy")
-        run(node, "policy set /archive --s3-after 90d --keep 1d --overwrites")
+        run(node, "policy set /archive --s3-after 90d --keep 1d --purgeable")
         return node
 
     return start

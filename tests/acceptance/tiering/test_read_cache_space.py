@@ -36,7 +36,7 @@ def start(start_on_disk, disk):
 def test_it_gives_way_before_history_is_purged_or_a_write_is_refused(start, disk):
     node, client = start({"backend": {"tier_below_free": "12MiB"}})
     node.client().made("/archive")
-    run(node, "policy set /archive --keep 1d --s3-after 90d")
+    run(node, "policy set /archive --keep 1d --purgeable --s3-after 90d")
     with client:
         client.write("/archive/deleted", deleted := os.urandom(2 * MIB))
         client.remove("/archive/deleted")

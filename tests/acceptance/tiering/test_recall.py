@@ -108,7 +108,7 @@ def test_a_missing_object_costs_one_file(start_daemon):
 @pytest.mark.root
 def test_nothing_moves_unless_all_fits_beside_the_history(start_on_disk, disk):
     node = start_on_disk(bucket_settings())
-    run(node, "policy set / --keep 1d")
+    run(node, "policy set / --keep 1d --purgeable")
     node.client().delete(node.client().stored("/deleted", os.urandom(12 << 20)))
     for number in range(8):  # each page of three would fit
         pin(node, f"/{number}", os.urandom(1 << 20))
