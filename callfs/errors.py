@@ -351,7 +351,8 @@ EMPTYING_DESTROYS = "which destroys the deleted files and old versions there for
 """The clause that follows any advice to empty the trash."""
 FREEING_HISTORY = (
     f"restore what is needed and then run 'callfs trash empty PATH', {EMPTYING_DESTROYS}. After "
-    "'callfs policy set PATH --purgeable', writes purge them as needed, unless limits.protect_history_for is set"
+    "'callfs policy set PATH --purgeable' on their own directory, writes purge them as needed, unless "
+    "limits.protect_history_for is set"
 )
 """The ways to get the space of the history that does not give way."""
 

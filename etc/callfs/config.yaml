@@ -50,7 +50,7 @@ server:
   #trusted_proxies: []
   # Uploads are rejected with 507 if free disk space would fall below this
   #min_free_bytes: 1GiB
-  # The oldest history is purged early while free disk space is below this; twice min_free_bytes by default
+  # The history of applications is purged while free disk space is below this; twice min_free_bytes by default
   #purge_below_bytes: null
   #max_upload_bytes: 5TiB
   #max_websocket_upload_bytes: 100MiB

@@ -59,6 +59,7 @@ groups:
         #   tiering_paused   Space is short, but files cannot be moved to S3 early.
         #   witness_*        The witness in a backend cannot be read or written.
         #   lost_purge       History was purged within the last three days, because its content was lost.
+        #   *_nearly_full    Protected history has nearly filled what the prefix names: disk or metadata.
         #   *_purge_paused   Space is short, but an early purge would free nothing.
         #   *_refusal        A write was refused within the last three days to keep protected history. The prefix
         #                    is what was full: disk, metadata or quota.

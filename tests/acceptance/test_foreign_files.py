@@ -80,7 +80,7 @@ def test_the_advice_for_a_mount_point(start_daemon, monkeypatch):
 
 
 def test_foreign_files_are_never_removed(start_daemon, tmp_path):
-    node = start_daemon({"backend": {"inline_max_size": 0}, "metadata_store": {"initial_keep": 0}}, start=False)
+    node = start_daemon({"backend": {"inline_max_size": 0}}, start=False)
     names = ["top", *(f"{each}/mine" for each in ("staging", "uploads", "uploads/results", "held", "sums"))]
     create(node.root, *names)
     client = node.start().client()

@@ -70,8 +70,8 @@ def check_files(daemon, source):
     listed = client.directory("/", recursive="true", limit=1000).json()["items"]
     files = [entry for entry in listed if entry["type"] == "file"]
     assert {each["path"]: (each["owner"], client.content(each["path"])) for each in files} == FILES[source]
-    # initial_keep applies only to a new store.
-    assert client.request("GET", "/v1/policy/").json()["effective"]["history"]["keep"]["value"] == 0
+    history = client.request("GET", "/v1/policy/").json()["history"]
+    assert history == {"keep": 7 * 86_400, "overwrites": True, "purgeable": True}
 
 
 def check_attributes(daemon):

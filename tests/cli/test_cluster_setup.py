@@ -138,7 +138,6 @@ def test_a_new_node_gets_the_shared_settings(member, node):
     assert result.exit_code == 0, result.output
     ours, theirs = dict(node.config.items()), dict(member.config.items())
     assert [key for key in SHARED_KEYS if ours[key] != theirs[key]] == []
-    assert ours["metadata_store.initial_keep"] == 7 * 86400
     assert ours["auth.key_secret"]
     assert (ours["s3.region"], ours["s3.managers_may_lock"]) == ("eu-west-1", True)
     assert load(node.file, {"CALLFS_BUCKETS": "uploads"}, node.directory).config.s3.default_cors_origins == ()

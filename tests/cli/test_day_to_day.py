@@ -147,9 +147,9 @@ def test_a_doubtful_unit_is_shown_but_fails_no_check(daemon: Daemon) -> None:
     daemon.write_config({"integrity": {"max_backup_age": 0}})
     daemon.restart()
     verdict = json.loads(command(daemon, "status", "--json").stdout)["verdict"]
-    daemon.write_config({"metadata_store": {"initial_keep": "30m"}})
+    daemon.write_config({"limits": {"max_retention": "30m"}})
     daemon.restart()
-    doubt = "metadata_store.initial_keep: 30m means minutes"
+    doubt = "limits.max_retention: 30m means minutes"
     assert f"NOTE    configuration: {doubt}" in command(daemon, "doctor").stdout
     assert doubt in command(daemon, "status").stdout
     status = json.loads(command(daemon, "status", "--json").stdout)

@@ -431,4 +431,4 @@ def test_default_paths_are_beside_the_configuration(folder):
 
 
 def test_the_maximum_retention_limits_the_default_of_a_new_store(folder):
-    assert folder.load("limits: {max_retention: 2d}").config.initial_keep_seconds == 2 * 86400
+    assert folder.load("limits: {max_retention: 2d}").config.default_keep_seconds == 2 * 86400

@@ -58,6 +58,7 @@ def test_damaged_utf_16_is_refused(folder):
 
 REPLACEMENTS = {
     "server.strict_paths": "let the client resolve",
+    "limits.protect_fresh_history": "--purgeable",
     "auth.stored_users": "auth.api_key_users",
     "auth.restrict_new_users": "--unrestricted",
 }
@@ -73,3 +74,16 @@ def test_a_removed_flag_gets_a_note_unless_it_asks_for_the_only_behavior(folder,
     ):
         assert loaded.warnings == ()
         assert [REPLACEMENTS[key] in note for note in loaded.conversions] == ([] if value == "true" else [True])
+
+
+@pytest.mark.parametrize(
+    ("value", "seconds", "has_note"),
+    [("7d", 7 * 86_400, False), ("0", 0, True), ("30d", 30 * 86_400, True), ("[nonsense]", 7 * 86_400, True)],
+)
+def test_the_former_period_of_a_new_store_still_reaches_the_root(folder, value, seconds, has_note):
+    for loaded in (
+        folder.load(f"metadata_store: {{initial_keep: {value}}}"),
+        folder.load("{}", CALLFS_METADATA_STORE__INITIAL_KEEP=value),
+    ):
+        assert loaded.config.default_keep_seconds == seconds
+        assert ["policy set /" in note for note in loaded.conversions] == [True] * has_note

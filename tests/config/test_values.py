@@ -426,11 +426,11 @@ def test_secret_compares_and_hides() -> None:
     [("30", 30, "30 means seconds"), ("6m", 360, "6m means minutes"), ("30s", 30, ""), ("86400", 86400, "")],
 )
 def test_a_doubtful_retention_is_kept_with_a_warning(folder, value, seconds, warning):
-    in_file = folder.load(f"metadata_store: {{initial_keep: {value}}}")
-    for loaded in (in_file, folder.load("{}", CALLFS_METADATA_STORE__INITIAL_KEEP=value)):
-        assert loaded.config.metadata_store.initial_keep == seconds
+    in_file = folder.load(f"limits: {{max_retention: {value}}}")
+    for loaded in (in_file, folder.load("{}", CALLFS_LIMITS__MAX_RETENTION=value)):
+        assert loaded.config.limits.max_retention == seconds
         found = [each.partition(";")[0] for each in loaded.doubts]
-        assert [each.partition(",")[0] for each in found] == [f"metadata_store.initial_keep: {warning}"] * bool(
+        assert [each.partition(",")[0] for each in found] == [f"limits.max_retention: {warning}"] * bool(
             warning
         )
 
@@ -474,8 +474,8 @@ def test_every_duration_doubts_a_number_in_its_customary_unit(key):
 
 
 def test_a_missing_unit_is_named_as_the_cause_of_a_conflict(folder):
-    with pytest.raises(ConfigurationError, match=r"must not exceed.*limits\.max_retention: 30 means seconds"):
-        folder.load("{limits: {max_retention: 30}, metadata_store: {initial_keep: 8d}}")
+    with pytest.raises(ConfigurationError, match=r"needs backend.s3_cache_path.*s3_cache_size: 20 means bytes"):
+        folder.load("{backend: {s3_cache_size: 20}}")
     assert "write 48h for hours" in doubts_about("integrity.max_backup_age", 48)[0]
 
 

@@ -37,7 +37,7 @@ from callfs.model import Level, Preconditions, Quota
 from callfs.storage.context import never_rewound
 from callfs.storage.display import former_path
 from callfs.tokens import TokenLimits
-from tests.fs.test_early_refusal import DAVE, EarlyCase
+from tests.fs.test_early_refusal import DAVE, AllowanceCase
 from tests.support.engine import ADMIN, ALICE, BOB, DAY_SECONDS, EngineCase, Feed, started
 
 
@@ -294,7 +294,7 @@ class TestSharedUploads(EngineCase):
         assert await self.uploads.peek(old, upload.id)
 
 
-class TestQuotas(EarlyCase):
+class TestQuotas(AllowanceCase):
     user = replace(DAVE, quota=Quota(bytes=100))
 
     async def setUp(self):

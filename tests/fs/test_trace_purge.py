@@ -3,7 +3,7 @@
 from twisted.internet import reactor
 from twisted.internet.defer import succeed
 
-from callfs.errors import Conflict
+from callfs.errors import HistoryProtected, Conflict
 from callfs.fs.history.timeline import UNKNOWN_CHANGES
 from callfs.jobs.purge import store_purge, trace_purge
 from callfs.jobs.purge.collector import purge_expired
@@ -228,7 +228,20 @@ class TestMergedPurges(TraceCase):
         await self.filesystem.history.restore(DAVE, "/dave/f")
 
 
+class TestMovesOfPersons(TraceCase):
+    async def test_a_full_store_refuses_a_write_and_keeps_them(self):
+        self.patch(trace_purge, "_MIN_USER_BYTES", LIMIT)
+        await self.flood()
+        self.capacity = await self.trace_bytes() // 3
+        await self.job._run()
+        attempts = unguarded.space_requests(self.job.handle, reactor, 60).attempts(Resource.METADATA)
+        await self.refused(HistoryProtected, anext(attempts))
+        assert await self.problems("/dave", self.before, DAVE) == []
+
+
 class TestFullStore(TraceCase):
+    is_purgeable = True
+
     async def setUp(self):
         await super().setUp()
         self.patch(trace_purge, "_MIN_USER_BYTES", LIMIT)

@@ -15,7 +15,7 @@ KEPT, DROPPED, COPIED = "survives an overwrite", "ends with an overwrite", "foll
 GROUPS = {
     KEPT: ":access :history :implicit :inherited :locked :quota :retained :settings :storage :stored :topology "
     ":versioning :writer :arrived :encryption :kept-since :lineage :published :resumable :sharing :unfinished "
-    ":withdrawn :moved :reader-periods :quota-of-children :ignored-mode :closed-at :noncurrent-since",
+    ":withdrawn :moved :reader-periods :quota-of-children :ignored-mode :closed-at :limited-at :noncurrent-since",
     DROPPED: ":restored :retention :version :public :discarded :edits :supplanted",
     COPIED: "renamed-from :checksum :etag :imported :meta: :part-checksums :parts :tag: :upload :crc",
 }

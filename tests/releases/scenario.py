@@ -467,10 +467,6 @@ class Scenario:
         self.saved["unsigned"] = upload | {"MultipartUpload": {"Parts": [part]}}
         self.s3_calls.append(("list_parts", upload))
 
-    def add_acknowledgment(self):
-        """End the alarm about the early purge."""
-        self.admin.acknowledge_alarm("quota_purge")
-
     def add_sync(self):
         """Add the positions of a sync to the server and of a local one. Both have yet to see the last changes."""
         self.alice.write("/sync/source/old-name.txt", self.content("/sync/source/new-name.txt"))
@@ -592,6 +588,8 @@ class Scenario:
         for name in ("usual", "raised"):
             self.alice.write(f"/customers/{name}/a", self.content(f"/customers/{name}/a", 33))
         self.admin.set_policy("/customers/raised", quota={"bytes": 2000})
+        self.admin.set_policy("/customers/raised", quota={"bytes": 3000})
+        self.admin.set_policy("/customers/raised", quota={"bytes": 2000})  # a lower limit records its time
 
     def add_erased_path(self):
         """Add the serial of an erasure, and an upload to the erased path that has begun afterward."""

@@ -99,7 +99,6 @@ def fill(cluster, scenario, directory, is_encrypted):
     scenario.add_saves()
     scenario.add_unfinished_uploads()
     scenario.add_crcs()
-    scenario.add_acknowledgment()
     scenario.add_sync()
     scenario.add_signing_key()
     scenario.add_link_uploads()

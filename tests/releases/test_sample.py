@@ -16,7 +16,9 @@ UNRELEASED = {
     "attribute :closed-at",
     "attribute :noncurrent-since",
     "attribute :ignored-mode",
+    "attribute :limited-at",
     "record configured-user/*",
+    "record job/history-rules/*",
 }
 """The kinds that are newer than the newest sample. Add a step that stores one before you list it here."""
 
@@ -48,6 +50,7 @@ CONVERTED = {
         "metadata.commands.CreateFile.succeeds is gone",
         "metadata.commands.PutFile.replicate is gone",
         "metadata.commands.PutFile.succeeds is gone",
+        "metadata.commands.RegisterInstance.initial_keep is gone",
         "metadata.commands.Relocate.replicate is gone",
         "metadata.commands.SetDirectory.sharing is gone",
         "metadata.decisions.history.unfinished.KeepUnfinished.replicate is gone",
@@ -61,6 +64,7 @@ CONVERTED = {
     ],
     "stores.changes": ["record job/level is gone", "record replacing/* is gone"],
     None: [
+        "metadata.history.early_purges.EarlyPurges.fresh_at is gone",
         "metadata.interfaces.StoreStatistics.repairs is gone",
         "metadata.interfaces.StoreStatistics.replications is gone",
         "metadata.storage.topology.NodeReport.level is gone",

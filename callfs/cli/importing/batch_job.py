@@ -291,6 +291,7 @@ class BatchJob:
                 directory.inside,
                 entry.size,
                 version=attributes.marked_version(path, entry),
+                is_application=run.source.is_written_by_applications,
             )
             if entry.size > MAX_SMALL_BYTES:
                 self._stored(entry, operation, run.node.store(operation, self._chunks(content), content.fd))

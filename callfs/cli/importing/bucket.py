@@ -68,6 +68,7 @@ class BucketSource(Source):
     """
 
     has_implicit_directories = True
+    is_written_by_applications = True
 
     def __init__(self, url: str, backend: BackendConfig, ca_file: str | None) -> None:
         self.bucket, _, prefix = url.removeprefix("s3://").partition("/")

@@ -95,6 +95,7 @@ class Source(ABC):
     :ivar has_foreign_owners: whether the owners are another server's users, whose names may be impossible here.
     :ivar may_be_download: whether an entry may be private only because it was downloaded from a private directory.
     :ivar has_implicit_directories: whether a directory is only a prefix of keys, unless it has a :meth:`marker`.
+    :ivar is_written_by_applications: whether the history counts its files as those of an application.
     """
 
     verb = "Imported"
@@ -103,6 +104,7 @@ class Source(ABC):
     has_foreign_owners = False
     may_be_download = False
     has_implicit_directories = False
+    is_written_by_applications = False
 
     @abstractmethod
     def locate(self, path: str) -> str:

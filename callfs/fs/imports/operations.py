@@ -121,6 +121,7 @@ class Store(_Operation, frozen=True):
     :param inside: the ID of the private directory that must still be an ancestor.
     :param clone: the blob ID under which the command has placed the content in the staging directory.
     :param version: see :func:`origin_mark`.
+    :param is_application: see :class:`callfs.model.Principal`.
     """
 
     owner: str
@@ -136,6 +137,7 @@ class Store(_Operation, frozen=True):
     data: bytes | None = None
     clone: str | None = None
     version: str = ""
+    is_application: bool = False
 
 
 class Verify(_Operation, frozen=True):

@@ -186,7 +186,7 @@ class Imports:
         self, operation: Store, body: bytes | AsyncIterator[bytes], sha256: bytes | bytearray
     ) -> Inode:
         context, path, replaces = self._context, operation.path, operation.replaces
-        principal = Principal(operation.owner, is_admin=True, via="job")
+        principal = Principal(operation.owner, is_admin=True, via="job", is_application=operation.is_application)
         if (origin := tracing.current()) is not None:
             tracing.enter(replace(origin, user=operation.owner))  # blobs are labeled with this user
 

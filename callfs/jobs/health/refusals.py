@@ -17,8 +17,8 @@ _REPORT_SECONDS = 3 * 86_400
 _REWRITE_SECONDS = 60
 _SUFFIX = "_refusal"
 _ALARMS = [shortage + _SUFFIX for shortage in ("disk", "metadata", "quota")]
-_LOW_FRACTION = 0.1
-"""The part of the disks below which their available space is low."""
+NEARLY_FULL = 0.8
+"""The part of its room from which the history that does not give way causes a warning."""
 _MAX_NAMED_USERS = 10
 
 
@@ -28,23 +28,27 @@ async def check_refusals(context: StorageContext) -> list[Finding]:
 
 
 async def check_coming_refusals(context: StorageContext) -> list[Finding]:
-    """Warn if the history that does not give way has nearly filled the disks, or a user's allowance."""
-    found = []
+    """Warn if the history that does not give way has nearly filled a user's allowance."""
     users = [each.name async for each in EXEMPTIONS.read_all(context.metadata) if each.value.is_nearly_full]
-    if users:
-        names = ", ".join(users[:_MAX_NAMED_USERS]) + (" and others" if len(users) > _MAX_NAMED_USERS else "")
-        text = f"deleted and overwritten files have nearly used up what the quota of {names} allows"
-        found.append(_coming_refusal(text, "raise the quota", "quota"))
-    disks = [each.report for each in (await read_cluster(context)).nodes.values() if each.has_disk]
-    available = sum(each.available_bytes or 0 for each in disks)
-    if available < _LOW_FRACTION * sum((each.free_bytes or 0) + each.used_bytes for each in disks):
-        usage = UsageReader(may_write=False)
-        reading = await usage.read(context.metadata, context.clock, context.now(), [HISTORY_ID])
-        kept = reading.totals[HISTORY_ID].bytes - sum(each.reclaimable_bytes for each in disks)
-        if reading.accuracy is Accuracy.CURRENT and kept > available:
-            text = f"deleted and overwritten files take {size_text(kept)}, and only {size_text(available)} are left"
-            found.append(_coming_refusal(text, "add space", "disk"))
-    return found
+    if not users:
+        return []
+    names = ", ".join(users[:_MAX_NAMED_USERS]) + (" and others" if len(users) > _MAX_NAMED_USERS else "")
+    text = f"deleted and overwritten files have nearly used up what the quota of {names} allows"
+    return [_coming_refusal(text, "raise the quota", "quota")]
+
+
+def report_room(context: StorageContext, shortage: str, protected_bytes: int, available_bytes: int) -> None:
+    """Raise or clear this node's alarm that the history has nearly filled its disk, or the metadata store."""
+    alarm = f"{shortage}_nearly_full"
+    if protected_bytes > NEARLY_FULL * (protected_bytes + max(0, available_bytes)):
+        full = "the disk" if shortage == "disk" else "the metadata store"
+        text = (
+            f"deleted and overwritten files take about {size_text(protected_bytes)} of {full}, and only "
+            f"{size_text(max(0, available_bytes))} are left"
+        )
+        context.alarms.set(alarm, _coming_refusal(text, "add space", shortage))
+    elif alarm in context.alarms.active:
+        context.alarms.set(alarm, None)
 
 
 def _coming_refusal(text: str, remedy: str, shortage: str) -> Finding:

@@ -31,6 +31,7 @@ from callfs.metadata.commands import MAX_PURGE_PATHS, Destroyed, Purge, PurgeRea
 from callfs.metadata.history.early_purges import BURST
 from callfs.metadata.history.items import UNFINISHED_ITEMS, retained_of
 from callfs.metadata.history.periods import NEVER
+from callfs.metadata.history.policy import own_history
 from callfs.metadata.quotas import charged_user
 from callfs.model import HISTORY_ID, Inode
 from callfs.paths import ELLIPSIS, is_too_long, name
@@ -228,6 +229,16 @@ class Candidates:
                 return False
         self.weight, self._by_holder = self._counted.weight, self._counted.by_holder.copy()
         return True
+
+    async def count_protected(self) -> int | None:
+        """Continue a count of the weight that must stay for a short time, and return it once that has finished."""
+        if not await self.count():
+            return None
+        remaining = _ENTRIES_PER_CALL
+        async for _ in self._advance(self._with_protected):
+            if not (remaining := remaining - 1):
+                return None
+        return max(0, self._with_protected.weight - self.weight)
 
     async def suffice(self, wanted: int) -> bool:
         """
@@ -431,7 +442,7 @@ class Candidates:
             last.item.path
             for last in trees.values()
             # Looking ahead first avoids reading the emptied directories again for every batch.
-            if not (await self._has_file(last.item, last.position) or await self._has_file(last.item, ""))
+            if not (await self._is_needed(last.item, last.position) or await self._is_needed(last.item, ""))
         ]
         if emptied:
             await self._apply(emptied, self._shortage)
@@ -449,10 +460,12 @@ class Candidates:
         )
         return await self._context.metadata.apply(command)
 
-    async def _has_file(self, tree: Inode, after: str) -> bool:
+    async def _is_needed(self, tree: Inode, after: str) -> bool:
+        """Return whether a tree has a file, or a directory whose policy protects its earlier history."""
         async for page in self._descendants(tree, after, page_size=20):
-            if any(not inode.is_directory or is_too_long(inode.path) for inode in page):
-                return True
+            for inode in (tree, *page):
+                if not inode.is_directory or is_too_long(inode.path) or own_history(inode).purgeable is False:
+                    return True
         return False
 
     async def _advance(self, scan: _Scan, until_at: int = NEVER) -> AsyncIterator[_Entry]:

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Mapping, Sequence
 from functools import partial
 from typing import Protocol
 
+from callfs.jobs.health.refusals import report_room
 from callfs.jobs.purge.candidates import MAX_REFUSAL_AGE_SECONDS, Candidates
 from callfs.jobs.purge.collector import Collector, Missing
 from callfs.jobs.purge.evacuation import Evacuation
@@ -142,10 +143,12 @@ class DiskPurge:
         return await self._collector.delayed_bytes(self._context.now(), wanted)
 
     async def count(self) -> None:
-        """Update the weight of the candidates."""
+        """Update the weight of the candidates, and warn if the other history will soon cause refusals."""
         self.candidates.refresh()
-        while not await self._pacer.step(self.candidates.count):
+        while (protected := await self._pacer.step(self.candidates.count_protected)) is None:
             pass
+        available = self.candidates.weight - await self._missing(self.min_free_bytes)
+        report_room(self._context, "disk", 0 if self.is_sparing else protected, available)
 
     async def is_backup_running(self) -> bool:
         """Return whether deleting blobs frees no space because of a backup."""

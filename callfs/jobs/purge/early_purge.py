@@ -191,6 +191,7 @@ class EarlyPurge(PeriodicService):
         await self._quotas.run()
         if self._disk is not None:
             await self._in_background(self._disk.count)
+        await self._in_background(self._store.check_room)
         await self._in_background(self._traces.keep_limit)
 
     async def _keep_margins(self) -> None:

@@ -21,10 +21,13 @@ from callfs.fs.usage.multipart import count_uploads_once
 from callfs.fs.usage.reader import Accuracy, UsageReader
 from callfs.fs.usage.records import NO_FILES, STATE_NAME, STATES, UserTotals
 from callfs.fs.users import Users
+from callfs.jobs.health.refusals import NEARLY_FULL
 from callfs.jobs.purge.candidates import MAX_REFUSAL_AGE_SECONDS, Candidates
 from callfs.jobs.purge.child_purge import ChildPurge
 from callfs.jobs.purge.collector import purge_expired
 from callfs.jobs.purge.history_pools import HistoryPools, Pool
+from callfs.jobs.purge.pacing import Interrupted
+from callfs.jobs.purge.space_requests import MAX_WAIT_FRACTION
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.history.items import retained_of
 from callfs.metadata.history.periods import NEVER
@@ -45,8 +48,6 @@ from callfs.storage.context import StorageContext
 
 _IDLE_SECONDS_PER_READ = 0.005
 """The totals of very many users, and very many directories, take long to read, so they are read less often."""
-_NEARLY_FULL = 0.8
-"""The part of an allowance from which the status warns."""
 
 
 class _Target(NamedTuple):
@@ -93,9 +94,10 @@ class QuotaPurge:
         Return whether a purge makes room for a write, and do it if that has its content. Any node may.
 
         :param waited_seconds: how long the write has already waited for other writes.
-        :raises callfs.jobs.purge.pacing.Interrupted: the search for surplus ran out of time.
+        :raises Interrupted: the search ran out of time.
         """
         context, self._waited_seconds = self._context, waited_seconds
+        deadline = context.clock.seconds() + MAX_WAIT_FRACTION * context.settings.file_op_timeout_seconds
         if await context.is_rewound():
             return False
         if await purge_expired(context, self._should_stop):
@@ -113,7 +115,12 @@ class QuotaPurge:
         ):
             return False
         try:
-            return not shortfall.has_content or await candidates.purge(shortfall.amount) is not None
+            while shortfall.has_content and not (weight := await candidates.purge(shortfall.amount)):
+                if weight is None:
+                    return False
+                if context.clock.seconds() > deadline or self._should_stop():
+                    raise Interrupted  # the next write continues the scan
+            return True
         finally:
             candidates.report(user=shortfall.user)
 
@@ -199,7 +206,7 @@ class QuotaPurge:
         for unit, limit in (await self._limits(user)).items():
             for pool, charged in ((Pool.PRIVATE, totals.charged), (Pool.SHARED, NOTHING)):
                 kept = getattr(self._pools.kept(user, pool), unit)
-                if kept > _NEARLY_FULL * allowance(unit, limit, charged, grace):
+                if kept > NEARLY_FULL * allowance(unit, limit, charged, grace):
                     return True
         return False
 

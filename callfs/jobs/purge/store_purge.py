@@ -10,6 +10,7 @@ from typing import NamedTuple, Protocol
 from callfs.errors import InsufficientStorage
 from callfs.fs.feed_entries import Cursor
 from callfs.fs.usage.records import STATE_NAME, STATES
+from callfs.jobs.health.refusals import report_room
 from callfs.jobs.purge.candidates import MAX_REFUSAL_AGE_SECONDS, Candidates
 from callfs.jobs.purge.collector import Collector, Missing
 from callfs.jobs.purge.disk_purge import DiskPurge
@@ -31,6 +32,8 @@ _BLIND_STEPS = (1 << 20, 4 << 20, 16 << 20)
 """The amounts that successive refusals purge from a store whose space cannot be measured. A pause follows."""
 _BLIND_RESET_SECONDS = 60.0
 _MAX_HEADROOM_BYTES = 512 << 20
+_WATCHED_MARGINS = 3
+"""The history of a store with this many times its margin free is not counted for a warning."""
 _REFILL_SECONDS = 300.0
 _PERIOD_PER_VACUUM_SECOND = 10
 _RECOVERY_SECONDS = 2.0
@@ -231,6 +234,16 @@ class StorePurge:
         if (lacking := await self._merge_if_enough(self._inline, missing, lacking)) <= 0:
             return True
         return await self._inline.suffice(lacking) and await self._purge(self._inline, missing)
+
+    async def check_room(self) -> None:
+        """Warn if the history that does not give way will soon cause refusals."""
+        space, protected, available = await self._tools.measure(), 0, 0
+        if space is not None and space.free + space.reusable < _WATCHED_MARGINS * space.low:
+            self._any.refresh()
+            while (counted := await self._pacer.step(self._any.count_protected)) is None:
+                pass
+            protected, available = counted, self._any.weight - self._missing_headroom(space)
+        report_room(self._context, "metadata", protected, available)
 
     async def keep_margin(self, disk_verdict: Verdict) -> None:
         """

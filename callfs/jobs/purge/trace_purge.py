@@ -9,22 +9,25 @@ if it can, and leaves the rest of a merge to background work. Nodes may do both 
 oldest traces, and a second summary of a directory is merged like any other trace.
 
 The traces of a directory that no longer exists go to its nearest ancestor. If the store is short of space, the
-users with the most traces give up half at a time, before any history is purged.
+users with the most traces give up half at a time, before any history is purged. A shortage spares the
+moves that do not give way, which have a limit of their own.
 
 The traces within ``limits.protect_history_for`` are neither counted nor merged.
 """
 
 from collections import Counter, defaultdict
+from typing import NamedTuple
 
 from twisted.logger import Logger
 
 from callfs.fs.history_protection import purgeable_until
 from callfs.ids import new_inode_id
 from callfs.jobs.purge.pacing import Pacer
+from callfs.jobs.purge.rules import PurgeRules
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.history.items import retained_of
 from callfs.metadata.history.policy import SECOND
-from callfs.metadata.history.traces import TRACES, Trace, replace_traces, summarize
+from callfs.metadata.history.traces import TRACES, Cause, Trace, replace_traces, summarize
 from callfs.metadata.records import DropRecords, SetRecord, Stored
 from callfs.model import ROOT_INODE_ID
 from callfs.storage.context import StorageContext
@@ -45,6 +48,18 @@ def _weight(record: Stored[Trace]) -> int:
     return 2 * len(record.key.encode()) + len(record.data)  # the index by expiry repeats the key
 
 
+class _Holder(NamedTuple):
+    """Some of a user's traces: either the moves that a shortage must spare, or all others."""
+
+    user: str
+    is_kept: bool
+
+
+async def _holder_of(rules: PurgeRules, trace: Trace) -> _Holder:
+    is_kept = trace.cause is Cause.MOVED and not await rules.gives_way(trace.entry, trace.entry)
+    return _Holder(retained_of(trace.entry).user, is_kept)
+
+
 class TracePurge:
     """
     The purge for traces. Its methods must run under the pacer's lock.
@@ -55,10 +70,11 @@ class TracePurge:
     def __init__(self, context: StorageContext, pacer: Pacer) -> None:
         self._context = context
         self._pacer = pacer
+        self._rules = PurgeRules(context)
         self.protected_bytes = 0
-        self._weights = defaultdict[str, Counter[int]](Counter)
-        """The bytes of each user's traces by the second in which they were added, as of the last finished count."""
-        self._counting = defaultdict[str, Counter[int]](Counter)
+        self._weights = defaultdict[_Holder, Counter[int]](Counter)
+        """The bytes of each holder's traces by the second in which they were added, as of the last finished count."""
+        self._counting = defaultdict[_Holder, Counter[int]](Counter)
         self._after: str | None = None
         """The position of an unfinished count, which fills ``_counting``."""
         self._merge: _Merge | None = None
@@ -70,7 +86,7 @@ class TracePurge:
     async def keep_limit(self) -> None:
         """Finish the current merge, and bring every user's traces within their limit."""
         await self._count(is_needed=False)
-        while self._has_merge(MAX_USER_BYTES):
+        while self._has_merge(MAX_USER_BYTES, includes_kept=True):
             await self._pacer.step(self._merge_page)
 
     async def spare_bytes(self, is_decisive: bool = True) -> int:
@@ -101,12 +117,14 @@ class TracePurge:
         return gain
 
     def _largest(self) -> int:
-        return max((each.total() for each in self._weights.values()), default=0)
+        return max((each.total() for holder, each in self._weights.items() if not holder.is_kept), default=0)
 
-    def _spare(self) -> int:
-        return sum(max(0, each.total() - _MIN_USER_BYTES) for each in self._weights.values())
+    def _spare(self, includes_kept: bool = False) -> int:
+        totals = (each.total() for holder, each in self._weights.items() if includes_kept or not holder.is_kept)
+        return sum(max(0, total - _MIN_USER_BYTES) for total in totals)
 
     async def _count(self, is_needed: bool) -> None:
+        is_needed |= await self._rules.have_changed()
         if self._slow_seconds and not (is_needed or self._pacer.is_background):
             return
         if self._after is None:
@@ -121,17 +139,17 @@ class TracePurge:
         await self._omit_protected()
 
     async def _omit_protected(self) -> None:
-        if spare := self._spare():
+        if spare := self._spare(includes_kept=True):
             last = await purgeable_until(self._context) // SECOND
-            for user, weights in self._weights.items():
-                self._weights[user] = Counter({at: size for at, size in weights.items() if at <= last})
+            for holder, weights in self._weights.items():
+                self._weights[holder] = Counter({at: size for at, size in weights.items() if at <= last})
         self.protected_bytes = spare - self._spare()
 
     async def _count_page(self) -> bool:
         began_seconds = self._seconds()
         page = await TRACES.read_page(self._context.metadata, "", self._after, _PAGE_SIZE)
         for record in page:
-            self._counting[retained_of(record.value.entry).user][record.value.at // SECOND] += _weight(record)
+            self._counting[await _holder_of(self._rules, record.value)][record.value.at // SECOND] += _weight(record)
         self._after = page[-1].name if len(page) == _PAGE_SIZE else None
         self._counted_seconds = self._seconds()
         self._busy_seconds += self._counted_seconds - began_seconds
@@ -140,17 +158,17 @@ class TracePurge:
     def _seconds(self) -> float:
         return self._context.clock.seconds()
 
-    def _has_merge(self, limit: int) -> bool:
+    def _has_merge(self, limit: int, includes_kept: bool = False) -> bool:
         """Return whether a merge is unfinished. If none is, first begin one for the users who exceed a limit."""
         if self._merge is None:
-            due = dict[str, int]()
-            for user, weights in self._weights.items():
-                excess = weights.total() - limit
+            due = dict[_Holder, int]()
+            for holder, weights in self._weights.items():
+                excess = weights.total() - limit if includes_kept or not holder.is_kept else 0
                 for second in sorted(weights):
                     if excess <= 0:
                         break
-                    due[user], excess = second, excess - weights[second]
-            self._merge = _Merge(self._context, due) if due else None
+                    due[holder], excess = second, excess - weights[second]
+            self._merge = _Merge(self._context, self._rules, due) if due else None
         return self._merge is not None
 
     async def _merge_page(self) -> int:
@@ -161,11 +179,12 @@ class TracePurge:
         if await merge.step():
             self._merge = merge
         else:
-            for user, last in merge.due.items():
-                self._weights[user] = Counter({at: size for at, size in self._weights[user].items() if at > last})
+            for holder, last in merge.due.items():
+                weights = self._weights[holder]
+                self._weights[holder] = Counter({at: size for at, size in weights.items() if at > last})
         if merge.gain and not earlier_gain:
             text = "merged the oldest records of moves and purges by {users}; rollbacks that need them will fail"
-            _log.warn(text, event="history_records_merged", users=", ".join(sorted(merge.due)))
+            _log.warn(text, event="history_records_merged", users=", ".join(sorted({each.user for each in merge.due})))
         # This is not idle time, or each futile merge would justify the next count.
         self._counted_seconds += self._seconds() - began_seconds
         return merge.gain - earlier_gain
@@ -175,11 +194,12 @@ class _Merge:
     """
     One pass over the traces.
 
-    :param due: the last second whose traces are to be merged, by user.
+    :param due: the last second whose traces are to be merged, by holder.
     :ivar gain: the bytes freed so far, roughly.
     """
 
-    def __init__(self, context: StorageContext, due: dict[str, int]) -> None:
+    def __init__(self, context: StorageContext, rules: PurgeRules, due: dict[_Holder, int]) -> None:
+        self._rules = rules
         self.gain = 0
         self._context = context
         self.due = due
@@ -194,8 +214,8 @@ class _Merge:
         groups = defaultdict[str, list[Stored[Trace]]](list)
         until_at = await purgeable_until(context)
         for record in page:
-            retained = retained_of(record.value.entry)
-            if record.value.at <= until_at and record.value.at // SECOND <= self.due.get(retained.user, -1):
+            retained, holder = retained_of(record.value.entry), await _holder_of(self._rules, record.value)
+            if record.value.at <= until_at and record.value.at // SECOND <= self.due.get(holder, -1):
                 for directory in reversed((ROOT_INODE_ID, *retained.ancestor_ids)):
                     if directory not in exists:
                         exists[directory] = await context.metadata.get_by_id(directory) is not None

@@ -19,11 +19,8 @@ LAST_CHANGE = "changed"
 
 
 def actors_of(item: Inode, entry: Inode) -> Sequence[Actor]:
-    """Return who removed an entry of an item, and who wrote or restored it. An unknown writer is a person."""
-    return [
-        retained_of(item).actor,
-        *([each.actor for each in edits_of(entry)] or [Actor("", is_application=False)]),
-    ]
+    """Return who removed an entry of an item, followed by those who are known to have written or restored it."""
+    return [retained_of(item).actor, *(each.actor for each in edits_of(entry))]
 
 
 def gives_way(ancestors: Sequence[Inode | None], hidden: Sequence[Inode], actors: Sequence[Actor], at: int) -> bool:
@@ -33,10 +30,10 @@ def gives_way(ancestors: Sequence[Inode | None], hidden: Sequence[Inode], actors
     :param ancestors: the directories that contained the item, root first, with their present policies. A move thus
         changes nothing for the earlier history. ``None`` stands for one that is gone.
     :param hidden: the item, followed by the inodes down to the entry.
-    :param actors: the result of :func:`actors_of`.
+    :param actors: the result of :func:`actors_of`. A writer of an unknown kind counts as the remover does.
     """
-    item = hidden[0]
-    if is_unfinished(item) or all(each.is_application for each in actors):
+    item, (remover, *writers) = hidden[0], actors
+    if is_unfinished(item) or (remover.is_application and all(each.is_application is not False for each in writers)):
         return True
     return all_gives_way((*ancestors, item) if item.is_directory else ancestors, at, hidden[1:])
 

@@ -99,8 +99,8 @@ def _convert_command(command: dict[str, Any], version: int) -> list[Command[Any]
                 command.setdefault("save_began", command["at"])
         case {"command": "move" | "restore"} if version < _MOVERS_CHARGED:
             command["principal"].pop("quota", None)
-        case {"command": "register_instance", "initial_keep": keep}:
-            command["history"] = {"keep": keep}
+        case {"command": "register_instance", "initial_keep": _}:
+            command["history"] = {"keep": command.pop("initial_keep")}
         case {"command": "set_access"}:
             command["records_time"] = False
         case {"command": "consume_link", "at": at, "token_hash": token_hash}:

@@ -10,6 +10,7 @@ from klein import Klein
 from msgspec import Struct
 from msgspec.structs import replace
 
+from callfs.account_rules import is_numbered
 from callfs.errors import (
     AuthenticationFailed,
     BadRequest,
@@ -209,12 +210,13 @@ class InternalUploadResource:
 
     async def _handle(self, request: Request) -> Response:
         origin = tracing.from_headers(request.headers)
-        user: Principal | None = Principal(origin.user if origin else "", request.header(ADMIN_HEADER) == "true")
+        name, is_admin = origin.user if origin else "", request.header(ADMIN_HEADER) == "true"
+        user: Principal | None = Principal(name, is_admin, is_application=is_numbered(name))
         key_id, token = request.header(KEY_HEADER), None
         if (limits := request.header(TOKEN_HEADER)) is not None:
             key_id, token = msgspec.json.decode(b64decode(limits), type=tuple[str, TokenLimits])
         if key_id is not None:
-            user = await self._users.resolve(origin.user if origin else "", key_id)
+            user = await self._users.resolve(name, key_id)
         if user is not None:
             user = replace(user, token=token)
             with suppress(AuthenticationFailed):

@@ -437,8 +437,8 @@ def test_quotas_apply(s3, carol, bucket):
         s3.put_object(Bucket=bucket, Key="key", Body=bytes(101))
 
 
-def test_fresh_history_is_protected(start_s3):
-    daemon = start_s3({"metadata_store": {"initial_keep": "7d"}, "limits": {"protect_fresh_history": True}})
+def test_protected_history_refuses_a_write(start_s3):
+    daemon = start_s3({"metadata_store": {"initial_keep": "7d"}, "limits": {"protect_history_for": "1d"}})
     call(daemon.client("carol"), "PATCH", "/v1/users/alice", quota={"bytes": 100})
     s3 = s3_client(daemon)
     s3.create_bucket(Bucket="bucket")

@@ -22,7 +22,6 @@ from callfs.metadata.system_attributes import UNFINISHED, with_attribute
 from callfs.model import FILE_MODE, Inode, InodeType
 from callfs.permissions import PRIVATE_FILE_MODE, Access
 
-"""The seconds for which the content is kept in a directory that has no history."""
 MAX_KEEP = 30 * 86_400
 
 
