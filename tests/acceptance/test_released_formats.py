@@ -126,6 +126,8 @@ def differences(before, now, where=""):
     """Yield the differences between two JSON values. Added fields are allowed."""
     if isinstance(before, dict) and isinstance(now, dict):
         for key, value in before.items():
+            if key == "overwrites" and value == {"value": False, "source": None}:
+                value = {"value": True, "source": "/"}  # the upgrade has given the root its default
             # The first is the node that responds. The others are gone.
             if key not in ("instance_id", "sharing", "restrict_new_users"):
                 yield from differences(value, now.get(key, "<missing>"), f"{where} {key}")

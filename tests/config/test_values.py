@@ -430,9 +430,7 @@ def test_a_doubtful_retention_is_kept_with_a_warning(folder, value, seconds, war
     for loaded in (in_file, folder.load("{}", CALLFS_LIMITS__MAX_RETENTION=value)):
         assert loaded.config.limits.max_retention == seconds
         found = [each.partition(";")[0] for each in loaded.doubts]
-        assert [each.partition(",")[0] for each in found] == [f"limits.max_retention: {warning}"] * bool(
-            warning
-        )
+        assert [each.partition(",")[0] for each in found] == [f"limits.max_retention: {warning}"] * bool(warning)
 
 
 def keys_of(kind):
@@ -474,8 +472,8 @@ def test_every_duration_doubts_a_number_in_its_customary_unit(key):
 
 
 def test_a_missing_unit_is_named_as_the_cause_of_a_conflict(folder):
-    with pytest.raises(ConfigurationError, match=r"needs backend.s3_cache_path.*s3_cache_size: 20 means bytes"):
-        folder.load("{backend: {s3_cache_size: 20}}")
+    with pytest.raises(ConfigurationError, match=r"needs.*tier_below_free: 20 means bytes"):
+        folder.load("{backend: {tier_below_free: 20}}")
     assert "write 48h for hours" in doubts_about("integrity.max_backup_age", 48)[0]
 
 

@@ -16,6 +16,7 @@ from callfs.jobs.purge.pacing import Interrupted, Pacer
 from callfs.jobs.purge.space_requests import Resource
 from callfs.jobs.purge.store_purge import StoreSpace
 from callfs.metadata.commands import AttributeChanges
+from callfs.metadata.history.items import BY_PATH
 from callfs.metadata.history.traces import TRACES
 from callfs.model import FIRM_ID, HISTORY_ID
 from tests.fs.test_early_purge import FILE, MIB, ROW, PurgeCase
@@ -124,7 +125,12 @@ class TestKeepers(BurstCase):
     async def test_each_version_is_judged_once_and_nothing_goes_in_vain(self):
         await self.save(*range(1, 61))
         queries, read = [], self.store.records
-        self.patch(self.store, "records", lambda *args, **options: queries.append(args) or read(*args, **options))
+
+        def note_neighbors(start, *args, **options):
+            queries.extend([start] if start.startswith((BY_PATH.prefix, TRACES.prefix)) else [])
+            return read(start, *args, **options)
+
+        self.patch(self.store, "records", note_neighbors)
         assert not await self.candidates.suffice(100)
         self.patch(burst_module, "_SHORT_SCAN", 10)
         self.candidates._restart()

@@ -131,7 +131,7 @@ class TestShortages(PurgeCase):
         await self.store.apply(SetDirectory(at=self.now(), principal=ADMIN, path="/app", child_quota={"files": 9}))
         await self.advance(DAY - 60)
         assert await self.purged() == []
-        await self.advance(60)
+        await self.advance(61)
         assert await self.purged() == ["/app/eve/f"]
 
     async def test_new_scans_skip_the_old_history_of_persons(self):

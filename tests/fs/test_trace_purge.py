@@ -3,7 +3,7 @@
 from twisted.internet import reactor
 from twisted.internet.defer import succeed
 
-from callfs.errors import HistoryProtected, Conflict
+from callfs.errors import Conflict, HistoryProtected
 from callfs.fs.history.timeline import UNKNOWN_CHANGES
 from callfs.jobs.purge import store_purge, trace_purge
 from callfs.jobs.purge.collector import purge_expired

@@ -4,11 +4,8 @@ from contextlib import suppress
 
 from callfs.errors import FREEING_HISTORY, CallFSError
 from callfs.fs.history_allowance import EXEMPTIONS
-from callfs.fs.usage.reader import Accuracy, UsageReader
 from callfs.jobs.stored_alarms import read_alarm, store_alarm
-from callfs.model import HISTORY_ID
 from callfs.runtime.quantities import size_text
-from callfs.storage.cluster_state import read_cluster
 from callfs.storage.context import StorageContext
 from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import Finding, Verdict, time_text, warning

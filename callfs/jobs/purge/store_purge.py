@@ -297,9 +297,10 @@ class StorePurge:
         """Purge while bytes are missing, and return whether the candidates sufficed."""
         candidates.refresh()
         while (lacking := await self._collector.collect(missing)) > 0:
-            if await self._pacer.step(partial(candidates.purge, lacking)) is None:
+            if (weight := await self._pacer.step(partial(candidates.purge, lacking))) is None:
                 return await missing() <= 0
-            self._freed_seconds = self._context.clock.seconds()
+            if weight:
+                self._freed_seconds = self._context.clock.seconds()
         return True
 
     async def _free_blindly(self, refused_seconds: float) -> Verdict:

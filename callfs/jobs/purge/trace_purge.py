@@ -10,7 +10,7 @@ oldest traces, and a second summary of a directory is merged like any other trac
 
 The traces of a directory that no longer exists go to its nearest ancestor. If the store is short of space, the
 users with the most traces give up half at a time, before any history is purged. A shortage spares the
-moves that do not give way, which have a limit of their own.
+moves that do not give way.
 
 The traces within ``limits.protect_history_for`` are neither counted nor merged.
 """
@@ -73,7 +73,7 @@ class TracePurge:
         self._rules = PurgeRules(context)
         self.protected_bytes = 0
         self._weights = defaultdict[_Holder, Counter[int]](Counter)
-        """The bytes of each holder's traces by the second in which they were added, as of the last finished count."""
+        """The bytes of each holder's traces by the second of their creation, as of the last finished count."""
         self._counting = defaultdict[_Holder, Counter[int]](Counter)
         self._after: str | None = None
         """The position of an unfinished count, which fills ``_counting``."""
@@ -116,15 +116,22 @@ class TracePurge:
             gain += await self._pacer.step(self._merge_page)
         return gain
 
+    def _by_user(self, includes_kept: bool = False) -> dict[str, Counter[int]]:
+        found = defaultdict[str, Counter[int]](Counter)
+        for holder, weights in self._weights.items():
+            if includes_kept or not holder.is_kept:
+                found[holder.user].update(weights)
+        return found
+
     def _largest(self) -> int:
-        return max((each.total() for holder, each in self._weights.items() if not holder.is_kept), default=0)
+        return max((each.total() for each in self._by_user().values()), default=0)
 
     def _spare(self, includes_kept: bool = False) -> int:
-        totals = (each.total() for holder, each in self._weights.items() if includes_kept or not holder.is_kept)
-        return sum(max(0, total - _MIN_USER_BYTES) for total in totals)
+        return sum(max(0, each.total() - _MIN_USER_BYTES) for each in self._by_user(includes_kept).values())
 
     async def _count(self, is_needed: bool) -> None:
-        is_needed |= await self._rules.have_changed()
+        if self._spare(includes_kept=True) and await self._rules.have_changed():
+            is_needed = True
         if self._slow_seconds and not (is_needed or self._pacer.is_background):
             return
         if self._after is None:
@@ -132,6 +139,7 @@ class TracePurge:
             if idle_seconds < self._slow_seconds * (1 if is_needed else _IDLE_PER_BUSY_SECOND):
                 return
             self._after, self._busy_seconds = "", 0.0
+            self._rules.forget()
         while await self._pacer.step(self._count_page):
             pass
         self._weights, self._counting = self._counting, defaultdict(Counter)
@@ -140,6 +148,7 @@ class TracePurge:
 
     async def _omit_protected(self) -> None:
         if spare := self._spare(includes_kept=True):
+            await self._rules.have_changed()  # only a later change needs another count
             last = await purgeable_until(self._context) // SECOND
             for holder, weights in self._weights.items():
                 self._weights[holder] = Counter({at: size for at, size in weights.items() if at <= last})
@@ -149,7 +158,9 @@ class TracePurge:
         began_seconds = self._seconds()
         page = await TRACES.read_page(self._context.metadata, "", self._after, _PAGE_SIZE)
         for record in page:
-            self._counting[await _holder_of(self._rules, record.value)][record.value.at // SECOND] += _weight(record)
+            self._counting[await _holder_of(self._rules, record.value)][record.value.at // SECOND] += _weight(
+                record
+            )
         self._after = page[-1].name if len(page) == _PAGE_SIZE else None
         self._counted_seconds = self._seconds()
         self._busy_seconds += self._counted_seconds - began_seconds
@@ -162,12 +173,13 @@ class TracePurge:
         """Return whether a merge is unfinished. If none is, first begin one for the users who exceed a limit."""
         if self._merge is None:
             due = dict[_Holder, int]()
-            for holder, weights in self._weights.items():
-                excess = weights.total() - limit if includes_kept or not holder.is_kept else 0
+            for user, weights in self._by_user(includes_kept).items():
+                excess = weights.total() - limit
                 for second in sorted(weights):
                     if excess <= 0:
                         break
-                    due[holder], excess = second, excess - weights[second]
+                    due |= {_Holder(user, is_kept): second for is_kept in (False, includes_kept)}
+                    excess -= weights[second]
             self._merge = _Merge(self._context, self._rules, due) if due else None
         return self._merge is not None
 
@@ -184,7 +196,9 @@ class TracePurge:
                 self._weights[holder] = Counter({at: size for at, size in weights.items() if at > last})
         if merge.gain and not earlier_gain:
             text = "merged the oldest records of moves and purges by {users}; rollbacks that need them will fail"
-            _log.warn(text, event="history_records_merged", users=", ".join(sorted({each.user for each in merge.due})))
+            _log.warn(
+                text, event="history_records_merged", users=", ".join(sorted({each.user for each in merge.due}))
+            )
         # This is not idle time, or each futile merge would justify the next count.
         self._counted_seconds += self._seconds() - began_seconds
         return merge.gain - earlier_gain
@@ -213,6 +227,7 @@ class _Merge:
         page = await TRACES.read_page(context.metadata, "", self._after, _PAGE_SIZE)
         groups = defaultdict[str, list[Stored[Trace]]](list)
         until_at = await purgeable_until(context)
+        self._rules.forget()  # a policy may have changed since the count
         for record in page:
             retained, holder = retained_of(record.value.entry), await _holder_of(self._rules, record.value)
             if record.value.at <= until_at and record.value.at // SECOND <= self.due.get(holder, -1):

@@ -33,7 +33,9 @@ def gives_way(ancestors: Sequence[Inode | None], hidden: Sequence[Inode], actors
     :param actors: the result of :func:`actors_of`. A writer of an unknown kind counts as the remover does.
     """
     item, (remover, *writers) = hidden[0], actors
-    if is_unfinished(item) or (remover.is_application and all(each.is_application is not False for each in writers)):
+    if is_unfinished(item) or (
+        remover.is_application and all(each.is_application is not False for each in writers)
+    ):
         return True
     return all_gives_way((*ancestors, item) if item.is_directory else ancestors, at, hidden[1:])
 

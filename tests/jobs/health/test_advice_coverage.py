@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from callfs.jobs.health import acme, early_purges, redundancy
+from callfs.jobs.health import acme, redundancy
 
 ROOT = Path(__file__).parents[3]
 STEP_NAMES = {"step", "steps", "next_step", "remedy"}
@@ -21,7 +21,6 @@ CONSTRUCTORS = {"Finding": 3, "warning": 3, "limitation": 3}
 CREATES_FINDINGS = r"from callfs\.storage(\.findings import| import .*findings)|import .*unreachable_report"
 TABLES = {
     acme.__name__: [step for _, step in acme._EXPLANATIONS.values()],
-    early_purges.__name__: [step for _, step in early_purges._CAUSES.values()],
     redundancy.__name__: [each.next_step for each in redundancy.FILE_PROBLEMS.values()],
 }
 REMARKS = {

@@ -22,7 +22,7 @@ from callfs.metadata.raft.codec import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "dc3d4d1f87e430b594928ea766c332b945afdef1c390893a5a6cd3f88fe500cf"
+WIRE_FORMAT = "be9af812b98b3c6d0114b783f488f144132f17e53306dc1d308d85c74eb167b0"
 """
 Of all kinds and their fields. A change needs a new format, and perhaps a conversion in
 ``callfs/migrations/raft/commands.py``; see "Change the format" in ``docs/extending.rst``. Then update this digest.

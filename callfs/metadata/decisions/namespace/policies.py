@@ -65,7 +65,8 @@ def set_directory(command: SetDirectory, facts: Facts) -> Decision:
     if _limits_history(access.chain, changed, facts):
         changed = with_attribute(changed, LIMITED_AT, str(command.at))
     if command.changes_purges:
-        effects += RULE_CHANGES.put(LAST_CHANGE, command.at)
+        last = RULE_CHANGES.get(facts, LAST_CHANGE)  # the value must change, whatever the clocks say
+        effects += RULE_CHANGES.put(LAST_CHANGE, command.at if last is None else max(command.at, last.value + 1))
     changed = replace(changed, ctime=command.at, generation=directory.generation + 1)
     if new == old:
         return Decision(changed, (ChangeInode(changed), *effects))
