@@ -118,8 +118,9 @@ def test_parallel_uploads_claim_the_quota_one_at_a_time(start_daemon):
 def check_two_customers(admin, alice, nodes):
     """One customer fills the quota and churns. The other's files and trash stay as they are."""
     alice.mkdir("/app")
+    alice.mkdir("/app/bob")  # a limit on a directory that is in use purges nothing for a day
     admin.set_policy("/app", child_quota={"bytes": 1000, "files": 5}, history={"keep": 7 * 86_400})
-    skip(25 * 3600, *nodes)  # a new limit purges nothing for a day
+    skip(25 * 3600, *nodes)
     alice.write("/app/bob/deleted", bytes(900))
     alice.remove("/app/bob/deleted")
     for _ in range(12):
