@@ -9,20 +9,21 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from tests.acceptance.conftest import ROOMY_LIMITS
-from tests.support.daemon import Daemon, merged
+from tests.support.daemon import WITH_HISTORY, Daemon, merged
 from tests.support.engine import FAST_FOLDER
 from tests.support.s3_api import s3_settings
 from tests.support.sftp import sftp_settings
 
-PROTECTION = {"protect_fresh_history": True, "protect_history_for": "7d"}
+PROTECTION = {"protect_history_for": "7d"}
+"""The setting that an earlier ``callfs setup`` wrote. Today's guide leaves the defaults."""
 SEEDS_PER_DAEMON = 10
 """A seed takes longer with each earlier one whose users and files are still on its daemon."""
 
 
 def new_daemon(folder, is_current, changes=None, wrapper=()):
     settings = {
-        "metadata_store": {"initial_keep": "7d"},
-        "limits": {**ROOMY_LIMITS, **(PROTECTION if is_current else {})},
+        **WITH_HISTORY,
+        "limits": {**ROOMY_LIMITS, **({} if is_current else PROTECTION)},
         "log": {"level": "warn"},
         **sftp_settings(),
     }

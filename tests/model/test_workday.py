@@ -31,7 +31,7 @@ def test_a_working_day(daemons, seed, tmp_path):
 
 @pytest.mark.parametrize("seed", chosen_seeds(range(sized(2, 100))))
 def test_a_day_with_shortages(commands_in_this_process, needs_root, seed, tmp_path):
-    """All seeds follow today's guide. Only the blobs are on the small disk, so that a seed decides its space."""
+    """All seeds use the defaults. Only the blobs are on the small disk, so that a seed decides its space."""
     for name in ("disk", "node"):
         (tmp_path / name).mkdir()
     with (

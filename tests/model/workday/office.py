@@ -70,6 +70,7 @@ class Office:
             if self.random.random() < 0.7:
                 self.cli(ADMIN, "policy", "set", path, "--keep", "30d", "--overwrites")
             else:
+                self.cli(ADMIN, "policy", "set", path, "--no-overwrites")
                 keeps = {"deleted"}
         self.share = self.oracle.add_area(path, {"team": WRITE}, keeps)
         self.homes = {user: self.oracle.add_area(f"/home/{user}", {user: WRITE}, KEEP_ALL) for user in (ann, ben)}

@@ -88,6 +88,7 @@ class Content:
     :param follows: the content that ``writer`` replaced with it.
     :param undone_by: the user whose rollback has replaced it.
     :param seen_by: the users who could read it while it was in place.
+    :param gives_way: whether an application has both written and removed it, so that a shortage may purge it.
     """
 
     size: int
@@ -103,6 +104,8 @@ class Content:
     follows: Content | None = None
     undone_by: str | None = None
     seen_by: set[str] = field(default_factory=set)
+    is_from_application: bool = False
+    gives_way: bool = False
 
     @property
     def data(self):
@@ -203,9 +206,16 @@ class Oracle:
             self.held_now(),
         )
         file.content.pasts.append(past)
-        file.content.is_promised = is_kept
+        file.content.is_promised, file.content.gives_way = is_kept, False
         if not is_kept:
             self.note("obstacle")
+
+    def credit_application(self, written=None, removed=None):
+        """Record that the last change came through S3 or with a token."""
+        if written is not None:
+            written.is_from_application = True
+        if removed is not None:
+            removed.gives_way = removed.is_from_application
 
     def withdraw(self, file):
         """Make a deleted file private. Its versions stay so, even if it is restored and shared again."""
@@ -343,15 +353,13 @@ class Oracle:
     def promised(self):
         return [content for content in self.contents.values() if content.is_promised and not content.is_live]
 
-    def accept_purge(self, user, kept_sizes):
-        """Drop the promises that a purge for a user's quota has broken. It must spare the history of others."""
-        self.note("obstacle")
+    def accept_purge(self, kept_sizes):
+        """Drop the promises for the missing contents that give way. A shortage must spare all others."""
         for content in self.promised():
-            if user in content.payers and (content.size not in kept_sizes or content.copies):
+            if content.gives_way and (content.size not in kept_sizes or content.copies):
                 content.is_promised = False
-        for entry in self.entries:
-            if entry.is_deleted and not (entry.content and entry.content.is_promised):
-                entry.is_destroyed = True
+                content.file.is_destroyed |= content.file.is_deleted and content.file.content is content
+                self.note("obstacle")
 
     def accept_thinning(self, kept_sizes):
         """Drop the promises for missing contents whose writer also wrote the previous and the next one."""

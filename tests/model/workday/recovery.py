@@ -10,6 +10,7 @@ from tests.model.workday.oracle import Content, Entry, is_within
 from tests.model.workday.player import SCRATCH
 
 LARGE = 20_000
+OVER_A_DAY = 90_000
 
 _NOTE = re.compile(r": reopened |: entries that were deleted from it separately")
 _LOST_ACL = re.compile(r"the ACL public-read of \S+ no longer works")
@@ -306,11 +307,14 @@ def undo_a_device(office):
 def _purge_and_lift_quota(office, user):
     office.run_purge()
     office.cli(ADMIN, "user", "set", user, "--quota", "none")
-    accept_thinning(office)
+    accept_shortage(office)
 
 
-def accept_thinning(office):
-    office.oracle.accept_thinning({item["size"] for item in checks.history(office)})
+def accept_shortage(office):
+    """Drop the promises that a shortage may break: those for bursts, and for the history of applications."""
+    kept_sizes = {item["size"] for item in checks.history(office)}
+    office.oracle.accept_thinning(kept_sizes)
+    office.oracle.accept_purge(kept_sizes)
 
 
 def set_a_tiny_quota(office):
@@ -326,8 +330,7 @@ def suffer_ransomware(office):
     """
     Encrypt each file of a directory in a nearly full home, and roll back.
 
-    After one round the originals must survive. Further rounds exceed what a quota spares, so either they are
-    refused, or the rollback must report the loss.
+    One round must fit. Further rounds exceed what a quota allows, and the originals must survive them too.
     """
     oracle = office.oracle
     user, home = office.pick(office.homes.items())
@@ -346,8 +349,7 @@ def suffer_ransomware(office):
         new = Entry(directory, office.new_name(".txt"), owner=user)
         answer = office.http(user, "PUT", f"/v1/files{new.path}", oracle.next_content(LARGE).data, check=False)
         if answer.status >= 300:
-            is_protected = office.is_current and len(files) >= 8
-            assert is_protected, "rule 4: a write within the quota was refused"
+            assert len(files) >= 8, "rule 4: a write within the quota was refused"
             break
         oracle.entries.append(new)
         oracle.write(new, user, LARGE)
@@ -355,8 +357,6 @@ def suffer_ransomware(office):
         work.remove(office, user, file)
         files.append(new)
     _purge_and_lift_quota(office, user)
-    if not office.is_current and sum(each.size for each in oracle.contents.values() if not each.is_live) > quota:
-        oracle.accept_purge(user, {item["size"] for item in checks.history(office)})
     checks.check_history(office, [])
     return roll_back_to(office, user, directory, oracle.moments[-1], renames=False)
 
@@ -403,15 +403,23 @@ def churn_under_a_child_quota(office):
     for number in range(4):
         (local / str(number)).write_bytes(bytes(LARGE))
     office.cli(ADMIN, "mkdir", top)
+    office.cli(ADMIN, "mkdir", f"{top}/dan")  # a limit on an unused directory would apply at once
     office.cli(ADMIN, "policy", "set", top, "--child-quota", quota, "--keep", "30d")
-    for customer in ("bob", "eve", "eve", "eve"):
-        path = f"{top}/{customer}"
-        assert office.cli(ADMIN, "put", local, path, check=False).exit_code, "rule 5: put reports no refusal"
-        assert office.get(ADMIN, f"/v1/usage{path}").json()["bytes"] == LARGE, f"rule 12: the share of {customer}"
-        office.cli(ADMIN, "rm", "-r", path)
-    office.run_purge()
-    kept = office.get(ADMIN, f"/v1/usage{top}").json()["history"]["bytes"]
-    assert kept == (4 if office.is_current else 2) * LARGE, "rules 4 and 12: only protected history may exceed it"
+
+    def churn(*customers):
+        for customer in customers:
+            path = f"{top}/{customer}"
+            assert office.cli(ADMIN, "put", local, path, check=False).exit_code, "rule 5: put reports no refusal"
+            used = office.get(ADMIN, f"/v1/usage{path}").json()["bytes"]
+            assert used == LARGE, f"rule 12: the share of {customer}"
+            office.cli(ADMIN, "rm", "-r", path)
+        office.run_purge()
+        return office.get(ADMIN, f"/v1/usage{top}").json()["history"]["bytes"]
+
+    assert churn("bob", "eve", "eve", "eve") == 4 * LARGE, "rule 4: a new limit must purge nothing for a day"
+    office.skip(OVER_A_DAY)
+    expected = (2 if office.is_current else 5) * LARGE
+    assert churn("eve") == expected, "rules 4 and 12: only protected history may exceed it"
     office.cli(ADMIN, "trash", "restore", f"{top}/bob")
     assert office.get(ADMIN, f"/v1/usage{top}/bob").json()["bytes"] == LARGE, "rule 12: bob has lost his trash"
     office.cli(ADMIN, "rm", "-r", "--permanent", top)

@@ -1,4 +1,4 @@
-"""The steps in which the disk or a quota is really full. They need protected history, and ``office.disk``."""
+"""The steps in which the disk or a quota is really full. They need the default settings, and ``office.disk``."""
 
 from contextlib import contextmanager
 
@@ -80,9 +80,9 @@ def _overwrite_until_refused(office, shortage):
             office.skip(ESTABLISHED_SECONDS)
         else:
             raise AssertionError("rule 10: no write was refused")
-        office.skip(office.pick([0, 90_000]))
+        office.skip(office.pick([0, recovery.OVER_A_DAY]))
         office.run_purge()
-        recovery.accept_thinning(office)
+        recovery.accept_shortage(office)
         old = [each for each in office.oracle.contents.values() if each.file in files and not each.is_live]
         assert all(each.is_promised for each in old), "rule 4: protected history was purged"
         checks.check_history(office, [])
@@ -114,9 +114,84 @@ def save_in_a_burst(office):
             versions.append(file.content)
             office.skip(office.pick([0, 300]))
         office.run_purge()
-    recovery.accept_thinning(office)
+    recovery.accept_shortage(office)
     assert all(each.is_promised for each in versions[:2]), "rule 4: the start of a burst was purged"
     checks.check_history(office, [])
 
 
-STEPS = (ruin_files_on_a_full_disk, ruin_files_under_a_full_quota, save_in_a_burst)
+@contextmanager
+def _program(office, user, is_application):
+    """
+    Yield a new top-level directory, and a function that uploads and deletes files there and returns its history.
+
+    None of its requests may be refused, and the persons must keep their history, of which some is older.
+    """
+    person, files = _new_files(office, 2)
+    for file in files:
+        assert _try_write(office, person, file, office.pick(["rest", "dav", "sftp"]))
+    top = f"/{office.group}-{office.new_name()}"
+    office.cli(ADMIN, "mkdir", top, "--share-with", user)
+    send, prefix = (office.s3, top) if is_application else (office.http, f"/v1/files{top}")
+
+    def churn(rounds):
+        for _ in range(rounds):
+            target = f"{prefix}/{office.new_name()}"
+            status = send(user, "PUT", target, bytes(_SIZE), check=False).status
+            assert status < 300, "rule 4: history that gives way has blocked a write"
+            send(user, "DELETE", target)
+        return office.get(ADMIN, f"/v1/usage{top}").json()["history"]["bytes"]
+
+    yield top, churn
+    office.cli(ADMIN, "rm", "-r", "--permanent", top)
+    office.cli(ADMIN, "trash", "empty", top, "--yes")
+    recovery.accept_shortage(office)
+    assert all(file.content.follows.is_promised for file in files), "rule 4: a person's history was purged"
+    checks.check_history(office, [])
+
+
+def _churn_on_a_full_disk(office, is_application):
+    user = office.users[3]
+    with _program(office, user, is_application) as (top, churn):
+        if not is_application:
+            office.cli(ADMIN, "policy", "set", top, "--purgeable")
+        with _full_disk(office, user) as alarm:
+            assert churn(_MAX_ROUNDS // 2) < _MAX_ROUNDS // 2 * _SIZE, "the disk was not full"
+            office.run_purge()
+            assert alarm not in _alarms(office), "rule 7: an alarm, although nothing was refused"
+
+
+def churn_as_an_application(office):
+    _churn_on_a_full_disk(office, is_application=True)
+
+
+def churn_in_a_purgeable_directory(office):
+    _churn_on_a_full_disk(office, is_application=False)
+
+
+def lower_the_quota_of_an_application(office):
+    """Its history must stay for a day, and then give way. A file that its user deleted in person must stay."""
+    user = office.users[3]
+    with _program(office, user, is_application=True) as (top, churn):
+        office.http(user, "PUT", f"/v1/files{top}/own", bytes(_SIZE))
+        office.http(user, "DELETE", f"/v1/files{top}/own")
+        churn(4)
+        quota = office.get(user, "/v1/me/usage").json()["bytes"] + 2 * _SIZE
+        office.cli(ADMIN, "user", "set", user, "--quota", f"{quota}B")
+        office.run_purge()
+        assert churn(5) == 10 * _SIZE, "rule 4: a lower quota must purge nothing for a day"
+        office.skip(recovery.OVER_A_DAY)
+        office.run_purge()
+        assert churn(5) < 10 * _SIZE, "rule 12: the quota does not limit the history"
+        office.cli(ADMIN, "user", "set", user, "--quota", "none")
+        office.cli(user, "trash", "restore", f"{top}/own")
+
+
+STEPS = (
+    ruin_files_on_a_full_disk,
+    ruin_files_under_a_full_quota,
+    save_in_a_burst,
+    churn_as_an_application,
+    churn_in_a_purgeable_directory,
+    lower_the_quota_of_an_application,
+    recovery.churn_under_a_child_quota,
+)

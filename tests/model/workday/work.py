@@ -25,13 +25,15 @@ def _put_by_sftp(office, user, path, data):
 
 def upload(office, user, file, base_size=100):
     """Write new content to a file through any front end."""
-    data = office.oracle.write(file, user, base_size).data
+    content = office.oracle.write(file, user, base_size)
+    data = content.data
     match office.pick(["cli", "rest", "dav", "sftp", *["s3"] * (file.area is office.share)]):
         case "cli":
             office.cli(user, "put", "-", file.path, input=data)
         case "rest" if len(data) % 2:
             prefix = office.token_prefix(user, file.path, "create", "replace", "thumbnail")
             office.http(None, "PUT", f"{prefix}/v1/files{file.path}", data)
+            office.oracle.credit_application(content, content.follows)
         case "rest":
             office.http(user, "PUT", f"/v1/files{file.path}", data)
         case "dav":
@@ -40,6 +42,7 @@ def upload(office, user, file, base_size=100):
             _put_by_sftp(office, user, file.path, data)
         case "s3":
             office.s3(user, "PUT", file.path, data)
+            office.oracle.credit_application(content, content.follows)
 
 
 def create(office):
@@ -279,6 +282,7 @@ def remove(office, user, entry):
             office.sftp(user, "rmdir" if entry.content is None else "remove", path)
         case "s3":
             office.s3(user, "DELETE", path)
+            oracle.credit_application(removed=entry.content)
 
 
 def delete(office):
@@ -303,7 +307,7 @@ def write_with_an_option(office):
     if answer.status < 300:
         assert not is_condition, f"rule 10: {option} was ignored"
         oracle.entries.append(file)
-        oracle.write(file, user)
+        oracle.write(file, user).is_from_application = route == "S3"
         checks.check_tree(office)
         assert file.is_private, f"rule 10: {option} was ignored"
 
