@@ -72,7 +72,7 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
                     yield _compare(f"{name} of {count:,} small files", new.seconds, old.seconds, "s")
                     yield Figure(f"{name} per million small files", new.seconds * 1e6 / count, "inline", "s")
             _fill_series(target)
-            full = _run(node, None, "Removed 1 older", "backup", target)
+            full = _run(node, None, "Removed 1 older", "backup", f"--keep={_KEEP}", target)
             peaks.setdefault("backup with rotation", []).append(full.peak_mib)
     yield Figure("backup with rotation per million small files", full.seconds * 1e6 / many, f"keeps {_KEEP}", "s")
     for name, (few, most) in peaks.items():

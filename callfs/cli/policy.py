@@ -101,7 +101,7 @@ def show(path: str, server: str, as_json: bool) -> None:
     "--s3-after",
     type=_age(off="never"),
     metavar="AGE|never",
-    help="Move content to S3 at this age, such as 90d or 12h. Backups then omit it without --include-s3.",
+    help="Move content to S3 at this age, such as 90d or 12h.",
 )
 @quota_options
 @child_quota_options

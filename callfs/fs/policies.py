@@ -54,10 +54,6 @@ from callfs.storage.tree_walk import with_deep_descendants
 
 ESTIMATE_PAGE_SIZE = 2000
 SEARCH_PAGE_SIZE = 2000
-_TIERING_WARNING = (
-    "files that move to S3 drop out of default backups; back up with --include-s3, or with --exclude-s3 if you "
-    "protect the bucket in another way"
-)
 
 
 @dataclass(frozen=True)
@@ -350,8 +346,6 @@ def _view(principal: Principal, chain: Sequence[Inode], cluster: Cluster, now: i
     is_initial = effective["survive"] == EffectiveValue(NEW_STORE_POLICY.survive, paths.ROOT)
     publishers = publication_of(chain[1]).publishers if len(chain) > 1 else None
     warnings = shortcomings(policy, cluster, is_initial)
-    if policy.s3_after:
-        warnings.append(_TIERING_WARNING)
     return PolicyView(
         own_policy(chain[-1]),
         effective,

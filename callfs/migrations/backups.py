@@ -1,4 +1,4 @@
-"""Converts the tags of off-site snapshots, and orders the backups that have no number."""
+"""Converts the tags of off-site snapshots, and supplies the order and the scope that old manifests lack."""
 
 from collections.abc import Iterable, Mapping
 from typing import Protocol
@@ -15,6 +15,32 @@ def convert_tags(tags: Mapping[str, str]) -> dict[str, str]:
     if "diverged-sequence" in converted:  # 0.7.0 hid diverged snapshots from its predecessors in this way
         converted["sequence"] = converted.pop("diverged-sequence")
     return converted
+
+
+class Scoped(Protocol):
+    """The fields of :class:`callfs.offline.generation.About` that describe what a backup omits."""
+
+    @property
+    def includes_s3(self) -> bool:
+        """Whether it has the content that was only in S3."""
+
+    @property
+    def excludes_s3(self) -> bool:
+        """Whether the owner has chosen to omit that content."""
+
+    @property
+    def undecided(self) -> tuple[str, ...] | None:
+        """The parts on which the owner has yet to decide, if that is recorded."""
+
+
+def undecided_parts(backup: Scoped, is_cluster: bool) -> set[str]:
+    """Return the parts on which a backup's owner has yet to decide. Up to 0.7.0, both were omitted by default."""
+    if backup.undecided is not None:
+        return set(backup.undecided)
+    parts = set() if is_cluster else {"nodes"}
+    if not (backup.includes_s3 or backup.excludes_s3):
+        parts.add("s3")
+    return parts
 
 
 class Dated(Protocol):

@@ -62,6 +62,11 @@ def select_backup(
         raise NoBackup(refusal(choice, selector))
     for warning in passed_over(choice, selector):
         report.warn(f"Warning: {warning}.")
+    if choice.chosen.is_stand_in and (whole := [each for each in backups.values() if each.instance_id == CLUSTER]):
+        report.warn(
+            f"Warning: the newest backup is that of node {choice.chosen.instance_id} alone. To restore the "
+            f"last one of the cluster instead, specify {selector(whole[-1])}."
+        )
     return path_of(choice.chosen)
 
 

@@ -65,6 +65,12 @@ class Periods(msgspec.Struct, frozen=True, omit_defaults=True):
     weekly: int = 0
     monthly: int = 0
 
+    def extended(self, other: Periods) -> Periods:
+        """Return the rules that also keep what some others keep."""
+        return Periods(
+            max(self.daily, other.daily), max(self.weekly, other.weekly), max(self.monthly, other.monthly)
+        )
+
 
 class BackupEncryption(msgspec.Struct, frozen=True):
     """
@@ -118,9 +124,13 @@ class About(msgspec.Struct, frozen=True, kw_only=True):
     :param follows_at: the latest ``at`` of the backups that existed before this one. It places the unnumbered ones.
     :param includes_s3: whether the content that was only in S3 was saved too, named by its SHA-256.
     :param excludes_s3: whether the owner has chosen to omit that content.
+    :param undecided: the parts, ``nodes`` and ``s3``, that stay out of this directory's backups until the owner
+        chooses. Read it with :func:`callfs.migrations.backups.undecided_parts`.
+    :param is_stand_in: whether this backup of a node was made because one of the cluster was impossible.
     :param metadata_crc32: the CRC-32 of the metadata, if all of its records and inline files proved to be intact.
         While it matches, they need not be verified again.
-    :param periods: the calendar rules of the rotation that follows this backup.
+    :param keep: the number of newest backups that the rotation after this backup keeps, or 0 if it is unknown.
+    :param periods: the calendar rules of that rotation.
     :param settings_sha256: the digest of the encrypted settings, which can thus be verified without their key.
     :param position: the position of the store. It is empty if it is unknown.
     :param line: the backup's line, or ``None`` if it is unknown.
@@ -133,8 +143,11 @@ class About(msgspec.Struct, frozen=True, kw_only=True):
     follows_at: int = 0
     includes_s3: bool = False
     excludes_s3: bool = False
+    undecided: tuple[str, ...] | None = None
+    is_stand_in: bool = False
     version: int = NODE_VERSION
     metadata_crc32: int | None = None
+    keep: int = 0
     periods: Periods = Periods()
     encryption: BackupEncryption | msgspec.UnsetType = msgspec.UNSET
     settings_sha256: str | msgspec.UnsetType = msgspec.UNSET

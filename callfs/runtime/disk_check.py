@@ -18,6 +18,7 @@ from callfs.runtime.portable import WINDOWS, quote, user_directory
 
 _WITH_STABLE_ID = ("ext2", "ext3", "ext4", "btrfs", "zfs")
 """The file systems whose ID does not depend on the device number or on the boot."""
+_WITHOUT_DISK = ("tmpfs", "overlay")
 _SYSTEM_ROOT = os.environ.get("SYSTEMROOT", "/") if WINDOWS else "/"
 
 
@@ -60,6 +61,23 @@ def forget_disk(path: Path | str, records: Path | None = None) -> None:
     """Delete the record of a directory, so that any file system is accepted for it."""
     with suppress(FileNotFoundError, NotADirectoryError):
         _record_of(Path(os.path.realpath(path)), records).unlink()
+
+
+def identify_place(path: Path) -> str:
+    """
+    Return a name for the place that a path leads to, or an empty string if it is unknown. The path need not exist.
+
+    The name is the same in every mount namespace that shows the same directory there, and after a reboot.
+    """
+    real = Path(os.path.realpath(path))
+    existing = _nearest(real)
+    if (mount := mount_of(str(existing))) is None:
+        return ""
+    disk = os.statvfs(existing).f_fsid if mount.kind in _WITH_STABLE_ID else ""
+    if mount.kind in _WITHOUT_DISK:
+        disk = mount.device  # a sandbox or a container has its own at the same path
+    place = f"{mount.kind} {disk} {mount.root / real.relative_to(mount.point)}"
+    return hashlib.sha256(os.fsencode(place)).hexdigest()[:16]
 
 
 def _remember(place: Path, records: Path | None) -> None:

@@ -105,6 +105,7 @@ class Code(StrEnum):
 
     # Backups and history
     BACKUP_MISSING = "backup_missing", "No verified backup of the whole store is recorded."
+    BACKUP_GONE = "backup_gone", "The last recorded backup no longer exists."
     BACKUP_INCOMPLETE = "backup_incomplete", "The last backup lacks content, or the next one will."
     BACKUP_OVERDUE = "backup_overdue", "The last backup is too old."
     BACKUP_FAILED = "backup_failed", "A backup has failed since the last recorded one."

@@ -131,8 +131,7 @@ backend:
   # Delay before the S3 objects and shards of a deleted or replaced file are removed. With PostgreSQL or Redis, it
   # also applies to replaced files on the disk, and must cover the time that a failover or restore can lose.
   #garbage_delay: 1h
-  # Below this much free space, files whose policy has s3_after move to S3 early. Backups omit files in S3 unless
-  # they use --include-s3.
+  # Below this much free space, files whose policy has s3_after move to S3 early.
   #tier_below_free: null
   # S3
   #s3_bucket_name: null

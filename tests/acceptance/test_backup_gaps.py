@@ -34,35 +34,67 @@ def backup_finding(node):
     return found
 
 
-def scheduled_backup(node, backups, *options):
+def scheduled_backup(node, backups, *options, status=0):
     done = callfs(
         "backup", "-c", str(node.config_path), *options, backups, environment={"BACKUP_DIRECTORY": backups}
     )
-    assert done.returncode == 0, done.stderr
+    assert done.returncode == status, done.stderr
+
+
+def without_a_choice(node, backups, *options):
+    """Make a backup whose manifest, like those of the last release, does not say that anything was chosen."""
+    succeeds(node, "backup", *options, backups)
+    manifest = generations(Path(backups))[-1] / "backup.json"
+    fields = json.loads(manifest.read_text()) | {"excludes_s3": False}
+    manifest.write_text(json.dumps({name: fields[name] for name in fields.keys() - {"undecided", "keep"}}))
+
+
+@pytest.mark.parametrize("options", [(), ("--cluster",)])
+def test_a_backup_has_the_bucket_and_downloads_only_new_objects(
+    start_daemon, new_bucket, backups, tmp_path, options
+):
+    bucket = new_bucket()
+    node = start_daemon(bucket.settings())
+    node.client().stored("/old", b"old")
+    succeeds(node, "backup", *options, backups)
+    succeeds(node, "backup", "--exclude-s3", *options, backups)
+    bucket.server.client().delete_object(Bucket=bucket.server.bucket, Key=next(iter(bucket.keys())))
+    node.client().stored("/new", b"new")
+    assert "missing" not in succeeds(node, "backup", *options, backups).stderr
+    assert callfs("restore", backups, "--to", str(tmp_path / "tree")).returncode == 0
+    assert {each.name: each.read_text() for each in (tmp_path / "tree").iterdir()} == {"old": "old", "new": "new"}
 
 
 @follows_advice("callfs.jobs.health.coverage", "add --include-s3")
-def test_tiering(start_daemon, new_bucket, backups):
-    bucket = new_bucket()
-    node = start_daemon(bucket.settings(default_backend="localfs"))
+@pytest.mark.parametrize("choice", ["--include-s3", "--exclude-s3"])
+def test_a_directory_without_the_bucket_keeps_its_scope(start_daemon, new_bucket, backups, choice):
+    node = start_daemon(new_bucket().settings(default_backend="localfs"))
     node.client().stored("/old/file")
-    succeeds(node, "backup", backups)
+    without_a_choice(node, backups, "--exclude-s3")
     (complete,) = generations(Path(backups))
-    assert backup_finding(node)["code"] != "backup_incomplete"
-
-    call(node.client("carol"), "PATCH", "/v1/policy/old", storage={"s3_after": 86400})
-    found = backup_finding(node)
-    assert (found["code"], found["alarm"], "will lack" in found["text"]) == ("backup_incomplete", "backup", True)
-
     assert node.client("carol").patch("/old/file", backend="s3").status == 200
-    assert "is incomplete" in succeeds(node, "backup", "--keep=1", backups).stderr
-    assert (backup_finding(node)["code"], complete.exists()) == ("backup_incomplete", True)
-    assert "add --include-s3" in backup_finding(node)["next_step"]
+    for _ in range(2):
+        done = command(node, "backup", "--keep=1", backups)
+        assert (done.returncode, "add --include-s3" in done.stderr) == (1, True)
+        first, newest = generations(Path(backups))
+        assert (first, list(newest.glob("blobs/*/*"))) == (complete, [])
+    found = backup_finding(node)
+    assert (found["alarm"], "add --include-s3" in found["next_step"]) == ("backup", True)
 
-    for choice in ("--include-s3", "--exclude-s3"):
-        assert "is incomplete" not in succeeds(node, "backup", "--keep=1", choice, backups).stderr
-        assert backup_finding(node)["code"] != "backup_incomplete"
-        assert len(generations(Path(backups))) == 1
+    succeeds(node, "backup", "--keep=1", choice, backups)
+    assert backup_finding(node)["code"] not in ("backup_incomplete", "backup_failed")
+    assert len(generations(Path(backups))) == 1
+
+
+def test_a_directory_that_omits_nothing_needs_no_choice(start_daemon, new_bucket, backups):
+    node = start_daemon(new_bucket().settings(default_backend="localfs"))
+    node.client().stored("/old/file")
+    without_a_choice(node, backups, "--exclude-s3")
+    succeeds(node, "backup", backups)
+    call(node.client("carol"), "PATCH", "/v1/policy/old", storage={"s3_after": 86400})
+    assert backup_finding(node)["code"] != "backup_incomplete"
+    assert node.client("carol").patch("/old/file", backend="s3").status == 200
+    assert json.loads(succeeds(node, "backup", "--json", backups).stdout)["omitted_s3_files"] == 0
 
 
 @pytest.mark.parametrize("has_disk", [True, False])
@@ -131,7 +163,8 @@ def test_a_server_that_was_off(start_daemon, backups, has_timer, days_off, needs
 def test_a_backup_by_hand_does_not_hide_the_gap_of_the_job(start_daemon, new_bucket, backups):
     node = start_daemon(new_bucket().settings())
     node.client().stored("/file")
-    scheduled_backup(node, backups)
+    without_a_choice(node, backups, "--exclude-s3")
+    scheduled_backup(node, backups, status=1)
     for options in ([], [], ["--cluster"]):
         succeeds(node, "backup", "--include-s3", *options, backups)
         assert backup_finding(node)["code"] == "backup_incomplete"

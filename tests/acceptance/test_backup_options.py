@@ -30,7 +30,10 @@ def test_retention_options(start_daemon, tmp_path, monkeypatch):
     assert [back_up()["removed_backups"] for _ in range(7)] == [0] * 7, "a backup by hand dropped the rules"
     assert back_up("--keep", "2", "--keep-monthly", "2")["removed_backups"] >= 5
     assert manifest.exists()
-    last = back_up("--keep-daily", "1")
+    assert [back_up("--keep-daily", "7")["removed_backups"] for _ in range(3)] == [0] * 3, "today's backups stay"
+    assert [back_up("--keep", "20")["removed_backups"] for _ in range(4)] == [0] * 4
+    assert back_up()["removed_backups"] == 0, "a backup by hand dropped the count"
+    last = back_up("--keep", "1", "--keep-daily", "1")
     verified = command(daemon, "backup", "--verify", "--json", str(backups))
     assert json.loads(verified.stdout)["backups"] == [{"path": last["path"], "intact": True}]
     (backups / last["path"] / "metadata.jsonl").write_text("{")

@@ -150,7 +150,9 @@ def test_a_frozen_node(tmp_path):
 def test_one_disk_lost(tmp_path):
     with running(tmp_path, "postgres") as site:
         first, _, third = site.nodes
-        assert "not a backup of the cluster" in succeeds(first, "backup", str(tmp_path / "own")).stderr
+        assert (
+            "not a backup of the cluster" in succeeds(first, "backup", "--this-node", str(tmp_path / "own")).stderr
+        )
         succeeds(first, "backup", "--cluster", site.backups)
         assert first.client().put("/later", os.urandom(100_000), "erasure=true").status == 201
         third.kill()

@@ -305,7 +305,7 @@ def test_content_in_s3(start_daemon, tmp_path, request):
     bucket, content = Bucket("export/"), FILES["/a/b/large"]
     node = start_daemon(bucket.settings())
     node.client().stored("/file", content)
-    succeeds(node, "backup", str(tmp_path / "backups"))
+    succeeds(node, "backup", "--exclude-s3", str(tmp_path / "backups"))
     node.terminate()
     succeeds(node, "export", str(tmp_path / "0"))
     restore = ["restore", str(tmp_path / "backups"), "--to", str(tmp_path / "1")]

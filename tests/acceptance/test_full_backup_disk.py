@@ -99,3 +99,41 @@ def test_a_rewrite_needs_room_for_the_next_backup(node, disk, tmp_path):
     refused = command(node, disk, "encryption", "rewrite")
     assert (refused.returncode, f"backup disk of {disk.folder}" in refused.stderr, node.blobs()) == (1, True, blobs)
     assert command(node, disk, "encryption", "rewrite", "--force").returncode == 0
+
+
+@pytest.mark.moto
+@pytest.mark.parametrize("scope", [(), ("--cluster",)])
+def test_a_bucket_that_does_not_fit_is_left_out(start_daemon, new_bucket, disk, scope):
+    node = start_daemon(new_bucket().settings(default_backend="localfs"))
+
+    def write_to_bucket(path, content):
+        assert node.client().put(path, content, "backend=s3").status == 201
+
+    def back_up():
+        return command(node, disk, "backup", "--keep=1", *scope, str(disk.folder))
+
+    write_to_bucket("/first", content := os.urandom(SIZE))
+    for number in range(4):
+        write_to_bucket(f"/same-{number}", content)
+    assert back_up().returncode == 0, "equal content needs room only once"
+    (complete,) = generations(disk.inside)
+    disk.fill(SIZE // 2)
+    assert back_up().returncode == 0, "saved objects need no room"
+    (complete,) = generations(disk.inside)
+
+    write_to_bucket("/second", os.urandom(SIZE))
+    for number in range(3):
+        # A file that moves to the bucket must not keep each backup that has it.
+        if number:
+            assert node.client("carol").patch(f"/local-{number - 1}", backend="s3").status == 200
+        node.client().stored(f"/local-{number}", local := os.urandom(20_000))
+        done = back_up()
+        assert (done.returncode, "has no room" in done.stderr) == (1, True)
+        first, newest = generations(disk.inside)
+        assert (first, [each.read_bytes() for each in newest.glob("blobs/*/*")]) == (complete, [local])
+    assert (finding(node)["needs_action"], "free up at least" in finding(node)["next_step"]) == (True, True)
+
+    disk.free()
+    assert back_up().returncode == 0
+    assert len(generations(disk.inside)) == 1
+    assert finding(node)["code"] not in ("backup_failed", "backup_incomplete")

@@ -163,11 +163,11 @@ def test_an_incomplete_backup_and_an_append_only_repository_remove_nothing(site,
 @pytest.mark.full
 def test_the_rules_outlive_the_backup_disk_until_a_prune(site, tmp_path):
     (restic := site.use(tmp_path / "repository")).run("init")
-    assert site.back_up("--keep-monthly=12")["ok"]
+    assert site.back_up("--keep-monthly=24")["ok"]
     shutil.rmtree(site.backups)
     assert site.back_up()["ok"]
     first, second = transfer.list_snapshots(restic)
-    assert first.about.periods.monthly == second.about.periods.monthly == 12
+    assert first.about.periods.monthly == second.about.periods.monthly == 24
     assert site.back_up("--prune", "--keep=1")["removed_snapshots"] == 1
     assert transfer.list_snapshots(restic) == [second]
 

@@ -219,9 +219,9 @@ def test_content_only_in_s3(start_daemon, backups, tmp_path, request, kind):
     node = start_daemon(bucket.settings())
     for path in ("/file", "/same"):
         node.client().stored(path)
-    assert "2 files is stored only in S3" in succeeds(node, "backup", *kind, backups).stdout
+    assert "2 files is stored only in S3" in succeeds(node, "backup", *kind, "--exclude-s3", backups).stdout
     assert "no bucket is configured" in command(start_daemon(start=False), "restore", backups).stderr
-    succeeds(node, "backup", *kind, "--include-s3", "--keep=1", backups)
+    succeeds(node, "backup", *kind, "--keep=1", backups)
     assert callfs("backup", "--verify", backups).returncode == 0
     node.terminate()
     assert "needs an empty" in command(node, "restore", backups, "--bucket-lost").stderr

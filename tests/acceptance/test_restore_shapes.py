@@ -118,7 +118,7 @@ def test_the_last_complete_backup_fills_a_lost_bucket(start_daemon, new_bucket, 
     node.client().stored("/file")
     succeeds(node, "backup", backups)
     assert node.client("carol").patch("/file", backend="s3").status == 200
-    succeeds(node, "backup", "--keep=1", backups)
+    succeeds(node, "backup", "--exclude-s3", backups)
     node.terminate()
     node.write_config(new_bucket().settings())
     assert "add --bucket-lost" in command(node, "restore", backups).stderr

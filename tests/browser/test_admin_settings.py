@@ -44,7 +44,7 @@ def test_choosing_a_folder(blank, daemon, admin, home):
 
 
 @pytest.mark.moto
-def test_tiering_warns_about_backups(blank, start_daemon):
+def test_tiering_needs_no_warning_about_backups(blank, start_daemon):
     daemon = start_daemon(bucket_settings())
     daemon.client().stored("/folder/file")
     sign_in(blank, daemon.origin, daemon.keys["carol"], "admin/policies/folder")
@@ -52,7 +52,8 @@ def test_tiering_warns_about_backups(blank, start_daemon):
     button(blank, "Edit storage").click()
     dialog(blank).get_by_label("Move to S3 after").fill("90 d")
     button(dialog(blank), "Estimate…").click()
-    expect(dialog(blank)).to_contain_text("drop out of default backups")
+    expect(button(blank, "Apply")).to_be_visible()
+    expect(dialog(blank)).not_to_contain_text("backups")
 
 
 def test_a_storage_change_is_estimated_first(blank, start_daemon, request):

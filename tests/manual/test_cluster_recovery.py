@@ -34,7 +34,7 @@ def test_recovery(new_machine):
     start()
     assert first.client().put("/file", content, "erasure=true").status == 201
     first.run("install -d -o callfs /backup")
-    first.run(block("backup", "--cluster"))
+    first.run(block("backup", "config.yaml /backup"))
     (backup,) = first.path("/backup").glob("*Z")
     for machine in machines:
         lose(machine, "*")

@@ -139,10 +139,7 @@ class Life:
             node.configure({"backend": backend})
         self.restart_in_turn()
         self.server.run(block("policies", "--s3-after").replace("/archive", "/team").replace("90d", "1s"))
-        assert "--include-s3" in self.server.output
-        assert "--include-s3" in problems(self.server)["backup_incomplete"]
-        override = "/etc/systemd/system/callfs-backup.service.d/override.conf"
-        self.server.write(override, "[Service]\nEnvironment=BACKUP_OPTIONS=--include-s3\n")
+        assert "backup_incomplete" not in problems(self.server)
         eventually(lambda: self.in_bucket() == {True}, within_seconds=120, what="the tiering")
 
     def change_the_provider(self):

@@ -87,8 +87,6 @@ def test_a_server_whose_bucket_is_replaced_and_then_lost(old):
     old.configure({"backend": backend})
     old.run(f"{SELF_SIGNED} --backup-dir /mnt/backup/callfs --recovery-file /mnt/recovery")
     read_link = add_file(old)
-    options = "[Service]\nEnvironment=BACKUP_OPTIONS=--include-s3\n"
-    old.write("/etc/systemd/system/callfs-backup.service.d/override.conf", options)
     old.run("systemctl start callfs-backup")
 
     lose_everything()

@@ -143,7 +143,7 @@ def test_backup(server):
     for path, content in contents.items():
         client.stored(path, content)
         if path == "/d/1":
-            server.run(block("backup", "--keep-weekly"))
+            server.run(block("backup", "--verify-every 30 /mnt"))
     server.run(block("backup", "systemctl start"))
     client.delete("/d/1")
     client.put("/d/2", b"changed")

@@ -168,9 +168,6 @@ def test_restore_after_losing_the_database_and_the_bucket(new_machine):
     first.run("install -d -o callfs /backup")
 
     backup = block("scale-out", "callfs backup")
-    first.run(backup.replace(" --include-s3", ""))
-    assert second.attempt("callfs status")
-    assert "--include-s3" in second.output
     first.run(backup)
     check_status(second, ["node-1", "node-2"])
 

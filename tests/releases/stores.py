@@ -57,7 +57,7 @@ def back_up(cluster, directory, *options, node_options=()):
     directory.mkdir(exist_ok=True)
     command = ("backup", "--keep=7", "--keep-monthly=12", "--verify-every=30", *options)
     for node in cluster.nodes:
-        run(*command, *node_options, directory / node.folder.name, "-c", node.config_path)
+        run(*command, "--this-node", *node_options, directory / node.folder.name, "-c", node.config_path)
     run(*command, "--cluster", directory / "cluster", "-c", cluster.nodes[0].config_path)
 
 

@@ -53,7 +53,7 @@ def _calendar_option[F: Callable[..., Any]](name: str, periods: str) -> Callable
     "--keep",
     metavar="N",
     type=click.IntRange(min=1),
-    help=f"Keep the N newest backups. Defaults to {DEFAULT_KEEP} if no --keep option is given.",
+    help=f"Keep the N newest backups. Defaults to {DEFAULT_KEEP}.",
 )
 @_calendar_option("--keep-daily", "days")
 @_calendar_option("--keep-weekly", "weeks")
@@ -76,13 +76,15 @@ def _calendar_option[F: Callable[..., Any]](name: str, periods: str) -> Callable
     "and the metadata are always verified.",
 )
 @click.option(
-    "--cluster", is_flag=True, help="Back up the content of all nodes. This node's daemon must be running."
+    "--cluster/--this-node",
+    default=None,
+    help="Whether to save the content on the other nodes. The default is to save it. With --cluster, the command "
+    "fails if this node's daemon is not running.",
 )
 @click.option(
     "--include-s3/--exclude-s3",
     default=None,
-    help="Whether to save content that is only in S3. With neither option it is not saved, but an older backup "
-    "that has it is kept if any backup was made with --include-s3.",
+    help="Whether to save the content that is only in S3. The default is to save it.",
 )
 @click.option(
     "--include-secrets",
@@ -127,7 +129,7 @@ def backup(
     prune: bool,
     verify: bool,
     verify_every: int,
-    cluster: bool,
+    cluster: bool | None,
     include_s3: bool | None,
     include_secrets: bool,
     include_settings: bool,
@@ -136,9 +138,9 @@ def backup(
     take_over: bool,
 ) -> None:
     """
-    Back up this node, or the whole cluster, to a new directory in DIR while the daemon is running.
+    Back up the metadata, all nodes and the bucket to a new directory in DIR while the daemon is running.
 
-    Each backup is self-contained: it has all metadata and the content on this node's disk, verified against their
+    Each backup is self-contained: it has all metadata and all content, verified against their
     SHA-256. Content that the previous backup already has is hard-linked instead of copied. If DIR is on the same
     disk as the data directory, the content is hard-linked from there too; such a backup protects against mistakes,
     but not against damage or the loss of the disk. The parent of DIR must exist.
@@ -146,12 +148,16 @@ def backup(
     With --verify-every, a backup reads only the new content and a rotating share of the rest. It still reads
     everything the first time, after damage was found, and if DIR has moved to another disk or has no hard links.
 
-    With several nodes, use --cluster on one of them. It saves one copy or enough shards of every file, from
+    With several nodes, run the command on one of them. It saves one copy or enough shards of every file, from
     whichever nodes are available, and pauses garbage collection meanwhile. It never hard-links from a data
-    directory.
+    directory. A stopped node backs up only itself.
 
-    A backup is kept if any --keep option selects it. Without such an option, the daily, weekly and monthly rules of
-    the previous backup in DIR still apply. Dates are local, and weeks start on Monday.
+    If DIR has no room for the bucket or the other nodes, the command saves the rest and fails. It also does that
+    if the backups in DIR have always omitted such content, until an option includes or excludes it.
+
+    A backup is kept if any --keep option selects it. Without such an option, the command keeps the 7 newest
+    backups and the last of 7 days, 4 weeks and 12 months, or more if the previous backup in DIR did. Dates are
+    local, and weeks start on Monday.
 
     An old backup is also kept while it is the last one that has a file intact, and --prune keeps the newest
     verified one. Backups of other metadata stores are never removed. Old backups are removed after the new one is
@@ -169,8 +175,8 @@ def backup(
     diverged. --offsite adds snapshot, sent_files, sent_bytes and removed_snapshots. With --verify, the list backups
     has each one's path and intact.
 
-    Exit status: 0 on success, 1 on failure, if the store has diverged or if the content of some files is missing or
-    damaged, 2 on a usage or configuration error.
+    Exit status: 0 on success, 1 on failure, if the store has diverged or if the content of some files is missing,
+    damaged or omitted without an option, 2 on a usage or configuration error.
     """
     directory = Path(folder)
     rules = {
@@ -203,15 +209,16 @@ def backup(
             raise click.UsageError(f"{given[0]} cannot be combined with --verify, which removes nothing")
         if has_verify_every:
             raise click.UsageError("--verify-every cannot be combined with --verify, which reads everything")
-        if cluster:
-            raise click.UsageError("--cluster cannot be combined with --verify, which detects the kind of backup")
+        if cluster is not None:
+            option = "--cluster" if cluster else "--this-node"
+            raise click.UsageError(f"{option} cannot be combined with --verify, which detects the kind of backup")
         if include_s3 is not None or include_secrets or include_settings:
             raise click.UsageError("--verify cannot be combined with options that select what is saved")
         sys.exit(run_verify(directory))
     loaded = load_configuration(config_path(), warn=False)
     if loaded.config.server.trial:
         raise click.UsageError("a trial makes no backups; to make it the real server, run 'callfs setup --promote'")
-    config, keep, settings = loaded.config, keep or (1 if given else DEFAULT_KEEP), None
+    config, keep, settings = loaded.config, keep or DEFAULT_KEEP, None
     if include_settings:
         # A restore must not take the rules of a backup by hand for those of the timer.
         saved_keep = keep if is_scheduled(directory) else 0
@@ -229,16 +236,19 @@ def backup(
             offsite_verify_every,
             takes_over=take_over,
             is_deferred=is_deferred,
-            is_cluster=cluster,
         )
     if remote is not None and remote.is_first:
         verify_every = 1
+    node = config.instance_discovery.instance_id
+    if prune and cluster is None:
+        cluster = not history(directory, node) and bool(history(directory, CLUSTER))
     order = Order(
         directory=directory,
-        instance_id=CLUSTER if cluster else config.instance_discovery.instance_id,
+        instance_id=CLUSTER if cluster else node,
         keep=keep,
-        # Otherwise one backup by hand would remove the monthly backups of the timer.
-        periods=Periods(keep_daily or 0, keep_weekly or 0, keep_monthly or 0) if given else None,
+        periods=Periods(keep_daily or 0, keep_weekly or 0, keep_monthly or 0),
+        has_own_rules=bool(given),
+        all_nodes=cluster,
         verify_every=verify_every,
         include_s3=include_s3,
         secrets=secrets_of(config, include_secrets),
@@ -270,8 +280,8 @@ async def _prune_repository(order: Order, store: IMetadataStore, reactor: Any, p
     assert order.offsite is not None
     if not (series := list(space.series_of(order.directory, order.instance_id))):
         raise NoBackup(
-            f"{order.directory} has no backups to prune; name the directory that directly contains them, and add "
-            "--cluster only if they were made with it"
+            f"{order.directory} has no backups to prune; name the directory that directly contains them, and omit "
+            "--cluster and --this-node"
         )
     try:
         await store.open(expected_id=read_manifest(series[-1]).store_id)
@@ -280,5 +290,5 @@ async def _prune_repository(order: Order, store: IMetadataStore, reactor: Any, p
         if (recorded := order.offsite.last_sender()) is None:
             raise
         installation = recorded
-    rules = order.keep, order.periods or Periods(), order.include_s3 is None
+    rules = order.keep, order.periods, order.include_s3 is not False
     await ThreadRunner(reactor, pool).run(order.offsite.prune, series[-1], installation, *rules)

@@ -3,7 +3,7 @@
 import secrets
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -19,7 +19,9 @@ from callfs.backends.localfs.identity import Identity
 from callfs.backends.localfs.root import DataDirectory
 from callfs.backends.peer.tls import UnusableCertificates
 from callfs.cli.backups.divergence import Diverged, read_copy, review_directory
+from callfs.cli.backups.omissions import omission_error
 from callfs.cli.backups.order import Order
+from callfs.cli.backups.planning import complete, read_earlier, smaller_orders, stand_in
 from callfs.cli.backups.pruning import advise_after_pruning, planned_line, prune, rotate
 from callfs.cli.backups.recording import BackupFailed, record_exception, record_in_store, record_success
 from callfs.cli.backups.report import report_cluster, report_node
@@ -38,7 +40,7 @@ from callfs.jobs.health.arrays import is_on_other_disk
 from callfs.jobs.health.bucket_hold import BucketHolds
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.offline.backup import space
-from callfs.offline.backup.cluster import ClusterBackup
+from callfs.offline.backup.cluster import ClusterBackup, LeaseRefused
 from callfs.offline.backup.node import BackupBuilder
 from callfs.offline.continuity import Copy
 from callfs.offline.generation import (
@@ -68,35 +70,105 @@ class _Created:
     """
     A new backup.
 
+    :param order: the order that it has carried out, which may be smaller than the one that was given.
     :param lost: the paths of the files whose content is missing or damaged.
+    :param needed: the estimated size of a larger backup that did not fit, or 0.
+    :param lease_error: why garbage collection could not be paused, if that prevented a backup of the cluster.
     """
 
+    order: Order
     generation: Path
     builder: BackupBuilder | ClusterBackup
     lost: set[str]
+    needed: int = 0
+    lease_error: str = ""
+
+
+class _Attempts:
+    """The attempts of one run, which makes the most complete backup that is possible."""
+
+    def __init__(self, config: Config, store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
+        self.removed = 0
+        self._config = config
+        self._store = store
+        self._reactor = reactor
+        self._pool = pool
+        self._jobs = ThreadRunner(reactor, pool)
+
+    async def create(self, order: Order) -> _Created:
+        """Create a backup. Without the daemon, the backup of this node stands in for that of the cluster."""
+        try:
+            return await self._largest(order)
+        except LeaseRefused as error:
+            if order.all_nodes:
+                raise
+            lease_error = error.reason
+        return replace(await self._largest(stand_in(order, self._config)), lease_error=lease_error)
+
+    async def _largest(self, order: Order) -> _Created:
+        """Create a backup, or else the largest part of it for which its disk has room."""
+        if (created := await self._making_room(order)) is not None:
+            return created
+        directory, root = order.directory.absolute(), self._config.backend.localfs_root_path
+        needed = await self._jobs.run(space.failed_bytes, directory, order.instance_id, root)
+        for smaller in smaller_orders(order, self._config):
+            if (created := await self._making_room(smaller)) is not None:
+                return replace(created, needed=needed)
+        advice = await self._jobs.run(advise_after_pruning, self._config, order, needed)
+        raise BackupFailed(
+            f"disk_full:{advice.kind}",
+            f"the backup disk of {directory} is full ({space.describe(directory)}), so nothing was backed up",
+            advice.text,
+        )
+
+    async def _making_room(self, order: Order) -> _Created | None:
+        """
+        Create a backup. If its disk is full, first remove the backups that the rules no longer select.
+
+        :return: the backup, or ``None`` if it does not fit.
+        """
+        config, store, directory = self._config, self._store, order.directory.absolute()
+        copy_now = partial(read_copy, store, self._reactor, config, order.directory, order.instance_id)
+        back_up = _back_up_cluster if order.instance_id == CLUSTER else _back_up_node
+        has_leftovers = exists(directory / UNFINISHED) or any(matching(directory, "*.going"))
+        while True:
+            try:
+                return await back_up(store, self._reactor, self._pool, config, order, copy_now)
+            except OSError as error:
+                if not space.is_full_error(error, directory):
+                    raise
+            try:
+                own = await self._jobs.run(planned_line, order, await copy_now(), store.store_id)
+                count = await self._jobs.run(prune, config, order, own)
+            except BackupInProgress as error:
+                raise CommandFailed(str(error)) from error
+            if not (count or has_leftovers):
+                return None
+            self.removed, has_leftovers = self.removed + count, False
 
 
 async def create_backup(
     config: Config, order: Order, store: IMetadataStore, reactor: Any, pool: ThreadPool
 ) -> None:
     """Create a backup, remove old ones, and send it off-site."""
-    jobs, is_cluster = ThreadRunner(reactor, pool), order.instance_id == CLUSTER
-    copy_now = partial(read_copy, store, reactor, config, order.directory, order.instance_id)
-    attempt = partial(
-        _back_up_cluster if is_cluster else _back_up_node, store, reactor, pool, config, order, copy_now
-    )
+    jobs, attempts = ThreadRunner(reactor, pool), _Attempts(config, store, reactor, pool)
     holds, started_at = BucketHolds(config, store, jobs, wall_clock), wall_clock()
     has_bucket, hold_error = config.backend.s3_bucket_name is not None, None
     try:
         confirm_directory(order.keys, config.backend.localfs_root_path)
-        identity = None if is_cluster else _identity(config)
+        identity = None if order.all_nodes else _identity(config)
         await store.open(expected_id=None if identity is None else identity.store_id)
+        node = config.instance_discovery.instance_id
+        earlier = await jobs.run(read_earlier, order.directory, node, store.store_id)
+        order = complete(order, config, await store.instances(), earlier)
         if has_bucket:
             hold_error = await _error_of(holds.add(started_at))
-        created, removed = await _making_room(attempt, copy_now, jobs, config, order, store.store_id)
+        created = await attempts.create(order)
+        order, builder, removed = created.order, created.builder, attempts.removed
+        is_cluster = order.instance_id == CLUSTER
         record(lost=sorted(created.lost), diverged=False)
         diverged = await jobs.run(review_directory, config, created.generation)
-        needs_bucket = bool(created.builder.inventory.in_s3) and not order.include_s3
+        needs_bucket = bool(builder.inventory.in_s3) and not builder.includes_s3
         if not created.lost:
             last = record_success(config, created.generation, created.builder.inventory)
             await record_in_store(config, store, order.directory, last)
@@ -105,11 +177,15 @@ async def create_backup(
         if not (is_cluster and created.lost):
             removed += await jobs.run(rotate, config, order, created.generation)
         record(removed_backups=removed)
+        omission = await jobs.run(omission_error, config, order, builder, created.needed, created.lease_error)
     except Exception as error:
         record_exception(config, order.directory, error)
         await record_in_store(config, store, order.directory, error)
         raise
-    failure = _shortfall(created, is_cluster, removed, hold_error if needs_bucket else None)
+    shortfall = _shortfall(created, is_cluster, removed, hold_error if needs_bucket else None)
+    failure = shortfall or omission
+    if shortfall is not None and omission is not None:
+        click.echo(f"Warning: {omission}.", err=True)
     if failure is not None:
         record_exception(config, order.directory, failure)
         await record_in_store(config, store, order.directory, failure)
@@ -124,9 +200,9 @@ async def create_backup(
             order.offsite.run,
             copy=created.builder.copy,
             keep=order.keep,
-            has_own_rules=order.periods is not None,
-            is_complete=failure is None,
-            has_gap=created.builder.inventory.has_gap(counts_s3=order.include_s3 is None),
+            has_own_rules=order.has_own_rules,
+            is_complete=shortfall is None,
+            has_gap=builder.inventory.has_gap(counts_s3=not (builder.includes_s3 or builder.excludes_s3)),
         )
         try:
             await jobs.run(send, created.generation)
@@ -186,44 +262,6 @@ def _incomplete(count: int, is_cluster: bool, removed: int) -> BackupFailed:
     return BackupFailed("cluster_incomplete" if is_cluster else "incomplete", reason, next_step)
 
 
-async def _making_room(
-    attempt: Callable[[], Awaitable[_Created]],
-    copy_now: _ReadCopy,
-    jobs: ThreadRunner,
-    config: Config,
-    order: Order,
-    store_id: str,
-) -> tuple[_Created, int]:
-    """
-    Create a backup. If its disk is full, first remove the backups that the rules no longer select.
-
-    :return: the backup, and the number of removed ones.
-    """
-    directory, removed = order.directory.absolute(), 0
-    has_leftovers = exists(directory / UNFINISHED) or any(matching(directory, "*.going"))
-    while True:
-        try:
-            return await attempt(), removed
-        except OSError as error:
-            if not space.is_full_error(error, directory):
-                raise
-        try:
-            own = await jobs.run(planned_line, order, await copy_now(), store_id)
-            count = await jobs.run(prune, config, order, own)
-        except BackupInProgress as error:
-            raise CommandFailed(str(error)) from error
-        if not (count or has_leftovers):
-            break
-        removed, has_leftovers = removed + count, False
-    needed = await jobs.run(space.failed_bytes, directory, order.instance_id, config.backend.localfs_root_path)
-    advice = await jobs.run(advise_after_pruning, config, order, needed)
-    raise BackupFailed(
-        f"disk_full:{advice.kind}",
-        f"the backup disk of {directory} is full ({space.describe(directory)}), so nothing was backed up",
-        advice.text,
-    )
-
-
 def _identity(config: Config) -> Identity | None:
     if (root := config.backend.localfs_root_path) is None:
         return None
@@ -261,7 +299,7 @@ async def _back_up_node(
             await builder.export(store, wall_clock())
             if held is not None:
                 await in_thread(builder.retain, held)
-        if order.include_s3:
+        if order.saves_s3:
             await in_thread(collect_from_bucket)
         # Verification can take hours, during which the node must be able to free space.
         await in_thread(builder.collect)
@@ -274,7 +312,8 @@ async def _back_up_node(
     finally:
         builder.close()
     report_node(builder, generation)
-    return _Created(generation, builder, {each.path for each in builder.lost}.union(builder.inventory.damaged))
+    lost = {each.path for each in builder.lost}.union(builder.inventory.damaged)
+    return _Created(order, generation, builder, lost)
 
 
 async def _back_up_cluster(
@@ -288,9 +327,7 @@ async def _back_up_cluster(
         try:
             await jobs.run(connect(config, timeout_seconds=RENEW_SECONDS).post, "/v1/internal/backup-lease", body)
         except DaemonFailure as failure:
-            raise ServiceUnavailable(
-                f"cannot pause garbage collection, so nothing was backed up: {failure}"
-            ) from None
+            raise ServiceUnavailable(str(failure)) from None
 
     backends: dict[str, IBlobBackend] = {}
     if root is not None:
@@ -322,7 +359,7 @@ async def _back_up_cluster(
         memory=memory,
         s3_upload_slots=LocalSlots(Queues(reactor)),
     )
-    builder = ClusterBackup(context, order.directory, set_lease, bool(order.include_s3))
+    builder = ClusterBackup(context, order.directory, set_lease, order.saves_s3)
     builder.shares_node_backup = is_on_other_disk(order.directory, config.data_paths())
     order.configure(builder, copy_now)
     try:
@@ -337,4 +374,4 @@ async def _back_up_cluster(
         for backend in backends.values():
             await backend.close()
     report_cluster(builder, generation)
-    return _Created(generation, builder, set(builder.lost))
+    return _Created(order, generation, builder, set(builder.lost))

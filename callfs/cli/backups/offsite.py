@@ -18,7 +18,7 @@ from callfs.config.schema import Config
 from callfs.jobs.health.last_backup import last_scheduled, read_backups
 from callfs.jobs.health.offsite import OffsiteRecord, read_record, record_path, write_record
 from callfs.offline.continuity import Copy
-from callfs.offline.generation import About, NoBackup, Periods, read_manifest
+from callfs.offline.generation import CLUSTER, About, NoBackup, Periods, history, read_manifest
 from callfs.offline.lineage import ORIGINAL
 from callfs.offline.lines import is_diverged, previous_of
 from callfs.offline.offsite import transfer
@@ -67,7 +67,6 @@ class OffsiteBackup:
     :param verify_every: the number of runs that together read back the whole repository, or 0.
     :param takes_over: whether this store becomes the owner in any case.
     :param is_deferred: whether to send nothing, because a restore is making this backup.
-    :param is_cluster: whether the backups are those of the cluster.
     """
 
     def __init__(
@@ -78,10 +77,8 @@ class OffsiteBackup:
         *,
         takes_over: bool = False,
         is_deferred: bool = False,
-        is_cluster: bool = False,
     ) -> None:
         self._config = config
-        self._is_cluster = is_cluster
         self._takes_over = takes_over
         self._verify_every = verify_every
         self._file = repository_file
@@ -117,7 +114,7 @@ class OffsiteBackup:
         """
         Send a backup, check the repository, and apply the backup's rules to its series.
 
-        :param has_own_rules: whether a --keep option was given. Otherwise the earlier calendar rules continue.
+        :param has_own_rules: whether a --keep option was given. Otherwise the earlier calendar rules apply too.
         :param is_complete: whether no content is missing. Otherwise the backup is sent, but displaces no other.
         :param has_gap: see :func:`select_expired`.
         :raises CommandFailed: one of the steps has failed, which has been recorded.
@@ -149,9 +146,7 @@ class OffsiteBackup:
                     _report_removed(len(expired))
             self._save()
         except (CommandFailed, NoBackup, OSError) as error:
-            raise CommandFailed(
-                f"the off-site backup failed: {self._record_failure(error, generation.parent)}"
-            ) from error
+            raise CommandFailed(f"the off-site backup failed: {self._record_failure(error, generation)}") from error
         if diverged is not None:
             raise Diverged(f"in {self._record.repository}, {diverged}")
 
@@ -194,7 +189,7 @@ class OffsiteBackup:
         mark.unlink(missing_ok=True)
         self._record = replace(self._record, checks=checks + 1, failure="", is_damaged=False)
 
-    def _record_failure(self, error: Exception, backups: Path) -> str:
+    def _record_failure(self, error: Exception, generation: Path) -> str:
         """Record an error for the status, and return its message with any advice."""
         cause = _as_text(format_error(error))
         if _DOWNLOAD_LIMIT.search(cause):
@@ -202,8 +197,8 @@ class OffsiteBackup:
                 ". If the provider limits downloads, raise that limit, or check less with --offsite-verify-every"
             )
         elif _FULL.search(cause):
-            scope = " --cluster" if self._is_cluster else ""
-            command = f"callfs backup{scope} --prune --keep N --offsite {self._file} {backups}"
+            scope = " --cluster" if generation in history(generation.parent, CLUSTER) else ""
+            command = f"callfs backup{scope} --prune --keep N --offsite {self._file} {generation.parent}"
             cause += f". If the repository is full, enlarge it, or keep fewer snapshots with '{command}'"
         is_damaged = self._record.is_damaged or isinstance(error, transfer.RepositoryDamaged)
         self._record = replace(self._record, failure=cause, is_damaged=is_damaged, take_back="")
@@ -256,7 +251,7 @@ def _send(
     same_form = [each for each in series if each.about.instance_id == new.about.instance_id]
     previous = previous_of(new.about, [each.about for each in same_form or series])
     if previous is not None and not has_own_rules:
-        new = new._replace(about=replace(new.about, periods=previous.periods))
+        new = new._replace(about=replace(new.about, periods=new.about.periods.extended(previous.periods)))
     sent = transfer.send(restic, generation, new, None if previous is None else snapshot_of(previous, series))
     _report(restic.repository, sent)
     return sent.snapshot

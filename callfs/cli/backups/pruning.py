@@ -79,11 +79,13 @@ def run_prune(config: Config, order: Order, own: About | None = None) -> int:
         if not space.series_of(order.directory, order.instance_id):
             raise NoBackup(
                 f"{order.directory} has no backups to prune; name the directory that directly contains them, and "
-                "add --cluster only if they were made with it"
+                "omit --cluster and --this-node"
             )
         record(removed_backups=(removed := prune(config, order, own)))
         if not removed:
             click.echo("No backup was removed.")
+        if order.instance_id != CLUSTER and space.series_of(order.directory, CLUSTER):
+            click.echo("Only this node's own backups were pruned. For those of the cluster, add --cluster.")
         click.echo(f"The disk of {order.directory} has {space.describe(order.directory)}.")
         if own is not None and is_diverged(own):
             backups = backups_of(order.directory, own.store_id)
@@ -112,7 +114,7 @@ def _remove(
     spared: list[Path],
     own: About | None = None,
 ) -> int:
-    has_grown = order.instance_id == CLUSTER and is_scheduled(order.directory)
+    has_grown = order.instance_id == CLUSTER and (order.all_nodes is None or is_scheduled(order.directory))
     removed = prune_backups(
         order.directory,
         order.keep,

@@ -14,12 +14,25 @@ from callfs.config.schema import Config
 from callfs.daemon.process import wall_clock
 from callfs.errors import CallFSError
 from callfs.jobs.health.arrays import is_on_other_disk
-from callfs.jobs.health.last_backup import LastBackup, read_backups, record_backup, record_directory, record_failure
+from callfs.jobs.health.last_backup import (
+    LastBackup,
+    S3Choice,
+    place_of,
+    read_backups,
+    record_backup,
+    record_directory,
+    record_failure,
+)
 from callfs.jobs.health.stored_backups import store_backup, store_failure
 from callfs.metadata.interfaces import IMetadataStore
+from callfs.migrations.backups import undecided_parts
 from callfs.offline.catalog import Inventory
 from callfs.offline.generation import (
+    BLOBS,
     CLUSTER,
+    MANIFEST,
+    METADATA,
+    About,
     NoBackup,
     history,
     larger_predecessor,
@@ -69,15 +82,25 @@ def record_success(config: Config, generation: Path, inventory: Inventory) -> La
         scope="cluster" if about.instance_id == CLUSTER else "node",
         destination=str(generation.absolute()),
         omits_s3=bool(inventory.in_s3) and not about.includes_s3,
-        s3_choice="include" if about.includes_s3 else "exclude" if about.excludes_s3 else "default",
+        s3_choice=_s3_choice(about, inventory),
         files_elsewhere=inventory.elsewhere,
         is_scheduled=is_scheduled(generation.parent),
+        place=place_of(generation),
+        entries=tuple(name for name in (MANIFEST, METADATA, BLOBS) if os.path.exists(generation / name)),
+        node=config.instance_discovery.instance_id,
     )
     try:
         record_backup(config, last, is_scheduled=last.is_scheduled)
     except OSError as error:
         click.echo(f"Warning: the status will not show this backup: {os_error_text(error)}", err=True)
     return last
+
+
+def _s3_choice(about: About, inventory: Inventory) -> S3Choice:
+    if about.excludes_s3:
+        return "exclude"
+    is_omitted = inventory.in_s3 and not about.includes_s3
+    return "default" if is_omitted or "s3" in undecided_parts(about, about.instance_id == CLUSTER) else "include"
 
 
 async def record_in_store(

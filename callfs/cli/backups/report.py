@@ -9,7 +9,6 @@ from callfs.cli.json_report import record
 from callfs.cli.output import count_text
 from callfs.daemon.process import wall_clock
 from callfs.encryption.keys import Keyring
-from callfs.jobs.health.coverage import CHOOSE_S3
 from callfs.model import LocalPlacement, Placement
 from callfs.offline.backup.cluster import ClusterBackup
 from callfs.offline.backup.node import BackupBuilder
@@ -47,9 +46,7 @@ def _report_saved(generation: Path, builder: UnfinishedBackup) -> None:
     about = read_manifest(generation)
     if inventory.in_s3 and not about.includes_s3:
         files = count_text(inventory.in_s3, "file")
-        click.echo(f"The content of {files} is stored only in S3 and is not in the backup; see --include-s3.")
-        if not about.excludes_s3:
-            click.echo(f"Warning: this backup is incomplete; {CHOOSE_S3}.", err=True)
+        click.echo(f"The content of {files} is stored only in S3 and is not in the backup.")
     for path in inventory.damaged:
         click.echo(f"damaged (inline): {path}", err=True)
     others = other_store_warnings(generation.parent, about.store_id)
@@ -63,7 +60,7 @@ def report_node(builder: BackupBuilder, generation: Path) -> None:
     if sum(each.root_id is not None for each in builder.inventory.instances) > 1:
         click.echo(
             "Warning: this is not a backup of the cluster. It has only this node's content, and the backups of "
-            "different nodes do not fit together. Use 'callfs backup --cluster'.",
+            "different nodes do not fit together.",
             err=True,
         )
     for path in builder.replaced:

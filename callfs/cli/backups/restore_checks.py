@@ -64,7 +64,7 @@ async def bucket_problems(
         return [
             f"everything else is restored, but the content that is only in S3 was not checked ({error}). Run "
             "'callfs fsck' once the bucket is reachable. If it is lost, configure a new one, and run 'callfs "
-            "restore --bucket-lost' with a backup that was made with --include-s3"
+            "restore --bucket-lost' with a backup that includes the bucket"
         ]
     finally:
         await storage.bucket.blobs.close()
@@ -73,7 +73,7 @@ async def bucket_problems(
 
 def _bucket_problem(lost: int, is_in_backup: bool, is_trial: bool) -> str:
     if not is_in_backup:
-        advice = "This backup does not have it; use a newer backup, or one that was made with --include-s3"
+        advice = "This backup does not have it; use a newer backup, or one that includes the bucket"
     elif is_trial:
         advice = "A trial does not write to the bucket; to take it from the backup, start over with --bucket-lost"
     else:

@@ -206,7 +206,7 @@ def rewrite(url: str | None, keep_old: int, force: bool) -> None:
         if run.files:
             click.echo("Make a new backup, which takes the full size. Earlier backups are unchanged.")
             if not keep_old and config.backend.s3_bucket_name is not None:
-                click.echo("Earlier backups without --include-s3 can no longer restore files from the bucket.")
+                click.echo("Earlier backups that omit the bucket can no longer restore its files.")
         _report_remainder(config, client, state, "fix the problems listed above, and run the rewrite again")
 
     _run("rewrite", job)

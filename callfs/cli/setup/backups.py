@@ -12,14 +12,14 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from msgspec.structs import asdict, astuple, replace
+from msgspec.structs import asdict, replace
 
 from callfs.cli.setup.checks import backup_entries, may_access
 from callfs.config.rules import has_peers
 from callfs.config.schema import Config
 from callfs.jobs.health.arrays import is_on_other_disk
 from callfs.jobs.health.last_backup import read_backups, read_scheduled_failure
-from callfs.offline.backup.retention import DEFAULT_KEEP, select_kept
+from callfs.offline.backup.retention import DEFAULT_KEEP, DEFAULT_PERIODS, select_kept
 from callfs.offline.generation import CLUSTER, NoBackup, Periods, history, read_identity
 from callfs.offline.lines import acting_as, may_expire
 from callfs.offline.reporting import CommandFailed
@@ -182,7 +182,7 @@ class Retention:
     """
     The rules of the backup unit, as ``callfs backup`` reads them.
 
-    :param periods: the calendar rules, or ``None`` for those of the previous backup.
+    :param periods: the calendar rules, or ``None`` for the default ones and those of the previous backup.
     """
 
     newest: int
@@ -194,21 +194,19 @@ class Retention:
         options = " ".join(environment.get(name, "") for name in ("BACKUP_KEEP", "BACKUP_OPTIONS"))
         if not (counts := {name: int(count) for name, count in _RULE.findall(options)}):
             return cls(DEFAULT_KEEP, None)
-        return cls(counts.pop("", 1), Periods(**counts))
+        return cls(counts.pop("", DEFAULT_KEEP), Periods(**counts))
 
     def __str__(self) -> str:
-        counts = {name: getattr(self.periods, name, 0) for name in ("daily", "weekly", "monthly")}
+        counts = {name: getattr(self.periods or DEFAULT_PERIODS, name) for name in ("daily", "weekly", "monthly")}
         return ", ".join([f"the {self.newest} newest", *(f"{n} {name}" for name, n in counts.items() if n)])
 
     def extended(self, periods: Periods) -> Retention:
         """Return rules that also keep what some calendar rules keep."""
-        return Retention(
-            self.newest, Periods(*map(max, astuple(self.periods or periods), astuple(periods), strict=True))
-        )
+        return Retention(self.newest, (self.periods or DEFAULT_PERIODS).extended(periods))
 
     def as_options(self) -> str:
         """Return the rules as options of ``callfs backup``."""
-        counts = asdict(self.periods or Periods())
+        counts = asdict(self.periods or DEFAULT_PERIODS)
         return " ".join([f"--keep {self.newest}", *(f"--keep-{name} {n}" for name, n in counts.items() if n)])
 
     def preview(self, config: Config, directory: Path, now: float, store_id: str | None = None) -> tuple[int, int]:
@@ -220,5 +218,8 @@ class Retention:
         own = acting_as(series, None)
         total, series = len(series), [each for each in series if may_expire(own, each)] or [own]
         new = replace(series[-1], at=int(now * 1_000_000), sequence=series[-1].sequence + 1)
-        kept = select_kept([*series, new], self.newest, new.periods if self.periods is None else self.periods)
+        if self.periods is None:
+            kept = select_kept([*series, new], max(self.newest, new.keep), DEFAULT_PERIODS.extended(new.periods))
+        else:
+            kept = select_kept([*series, new], self.newest, self.periods)
         return len(series) + 1 - len(kept), total

@@ -2,11 +2,18 @@
 
 import os
 from collections.abc import Collection
+from functools import partial
 
 from callfs.config.schema import Config
 from callfs.jobs.health.bucket_hold import hold_duration
 from callfs.jobs.health.coverage import BucketUse, Records, as_scheduled, find_gaps, newest_of
-from callfs.jobs.health.last_backup import FAILURE_FILE, LastBackup, read_scheduled_failure, record_directory
+from callfs.jobs.health.last_backup import (
+    FAILURE_FILE,
+    OMITTED,
+    LastBackup,
+    read_scheduled_failure,
+    record_directory,
+)
 from callfs.runtime.quantities import count_text
 from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import Finding, Verdict, time_text
@@ -34,21 +41,40 @@ def check_backups(
     :param is_required: whether the store lacks redundancy, so that it needs a backup on another disk.
     :param bucket: the store's use of S3, if that is known.
     """
+    existing = {node: [each for each in found if not each.is_gone] for node, found in records.items()}
+    finding, whole_at = _check_existing(existing, disks, now, max_age_seconds, is_required, bucket)
+    if finding.code is Code.OK and max_age_seconds:
+        return finding, whole_at  # the remaining backups are enough
+    external = {node: [each for each in found if each.is_external] for node, found in records.items()}
+    if is_required and covering(external, disks):
+        records = external
+    for last in [covering(records, [node]) for node in disks] or [covering(records, ())]:
+        if last is not None and last.is_gone:
+            text = f"the last verified backup ({time_text(last.at)}, {last.destination}) no longer exists"
+            step = "make a new backup (systemctl start callfs-backup), and find out what has removed this one"
+            if last.failure:
+                text += _failure_text(last)
+            return _problem(max_age_seconds, Code.BACKUP_GONE, text, step), whole_at
+    return finding, whole_at
 
-    def problem(code: Code, text: str, step: str, variant: str = "") -> Finding:
-        if not max_age_seconds:
-            return Finding(code, _SUBJECT, text)
-        return Finding(
-            code,
-            _SUBJECT,
-            text,
-            step,
-            Verdict.NEEDS_ATTENTION,
-            alarm="backup",
-            is_advisory=True,
-            variant=variant,
-        )
 
+def _problem(max_age_seconds: float, code: Code, text: str, step: str, variant: str = "") -> Finding:
+    if not max_age_seconds:
+        return Finding(code, _SUBJECT, text)
+    return Finding(
+        code, _SUBJECT, text, step, Verdict.NEEDS_ATTENTION, alarm="backup", is_advisory=True, variant=variant
+    )
+
+
+def _check_existing(
+    records: Records,
+    disks: Collection[str],
+    now: int,
+    max_age_seconds: float,
+    is_required: bool,
+    bucket: BucketUse | None,
+) -> tuple[Finding, int | None]:
+    problem = partial(_problem, max_age_seconds)
     # A record from a clock that was ahead would hide that backups have stopped.
     records = {node: [each for each in found if each.at <= now + _HOUR] for node, found in records.items()}
     external = {node: [each for each in found if each.is_external] for node, found in records.items()}
@@ -62,7 +88,7 @@ def check_backups(
     if last is None and not records.keys() >= set(disks):
         known = covering(records, [node for node in disks if node in records])
         last = known if known is not None and now - known.at > max_age_seconds * 1_000_000 > 0 else None
-    step = f"run callfs backup{' --cluster' * (len(disks) > 1)} regularly, with a destination on another disk"
+    step = "run callfs backup regularly, with a destination on another disk"
     scope = "cluster" if len(disks) > 1 else "node"
     gap = None
     gaps, lack = find_gaps(records, disks, bucket), "and does not cover the whole store"
@@ -73,7 +99,9 @@ def check_backups(
         kinds, texts, steps = zip(*gaps, strict=True)
         text = f"{_describe(newest, now)}, {lack}: {'; '.join(texts)}"
         if newest.failure:
-            text += f"; a later one failed: {newest.failure}"
+            text += _failure_text(newest)
+        if newest.cause.startswith(OMITTED):  # the backup knows why it has the gap
+            steps = (f"{newest.remedy}; {_AGAIN}",)
         gap = problem(Code.BACKUP_INCOMPLETE, text, "; also ".join(dict.fromkeys(steps)), "+".join(kinds))
     if gap is not None and (last is None or gaps[0].kind == "nodes"):
         return gap, whole_at
@@ -93,7 +121,7 @@ def check_backups(
     latest = [last, *filter(None, (covering(records, [node]) for node in disks))]
     for each in latest:
         if each.failure:
-            text += f"; a later one failed: {each.failure}"
+            text += _failure_text(each)
             step = f"{each.remedy or _CHECK_JOB}; {_AGAIN}"
             variant = _variant(each.cause, each.remedy, os.path.dirname(each.destination))
             return problem(Code.BACKUP_FAILED, text, step, variant), whole_at
@@ -150,7 +178,14 @@ def covering(records: Records, disks: Collection[str]) -> LastBackup | None:
 
 
 def _describe(last: LastBackup, now: int) -> str:
-    return f"the last verified backup is {_age_text(now - last.at)} old ({time_text(last.at)}, {last.destination})"
+    details = f"{time_text(last.at)}, {last.destination}"
+    if last.last_seen_at is not None:
+        details += f"; the node cannot see it, and it was last seen at {time_text(last.last_seen_at)}"
+    return f"the last verified backup is {_age_text(now - last.at)} old ({details})"
+
+
+def _failure_text(last: LastBackup) -> str:
+    return f"; {'its job' if last.cause.startswith(OMITTED) else 'a later one'} failed: {last.failure}"
 
 
 def _age_text(age: int) -> str:

@@ -22,6 +22,11 @@ CHOOSE_S3 = (
     f"(for the nightly job, {_TO_THE_JOB})"
 )
 
+CHOOSE_NODES = (
+    "add --cluster to the backup on one node, or --this-node if every node makes its own "
+    f"(for the nightly job, {_TO_THE_JOB})"
+)
+
 
 class BucketUse(NamedTuple):
     """

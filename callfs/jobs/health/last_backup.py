@@ -16,11 +16,14 @@ from msgspec.structs import replace
 
 from callfs.config.schema import Config
 from callfs.jobs.health.arrays import is_on_other_disk
+from callfs.runtime.disk_check import identify_place
 from callfs.runtime.durable_files import replace_durably
 from callfs.runtime.file_status import exists
 
 Scope = Literal["node", "cluster"]
 S3Choice = Literal["include", "exclude", "default"]
+OMITTED = "omitted"
+"""The start of the cause of a failure whose backup was made, but omits some content."""
 FAILURE_FILE = ".failed-backup"
 _SCHEDULE_FILE = ".scheduled-backup"
 
@@ -32,7 +35,7 @@ class LastBackup(msgspec.Struct, frozen=True, kw_only=True):
     :param at: when the backup was made, in microseconds since the epoch.
     :param destination: the absolute path of the backup.
     :param omits_s3: whether the store had content only in S3 that the backup lacks.
-    :param s3_choice: the option for such content, if it was recorded.
+    :param s3_choice: the choice for such content, if it was recorded. ``default`` omits it without an option.
     :param files_elsewhere: the number of files that it lacks because only other nodes had them.
     :param is_external: whether it is on another disk than the data. :func:`record_backup` determines this.
     :param failure: why the latest attempt at a newer backup in the same directory failed, if it did.
@@ -42,6 +45,11 @@ class LastBackup(msgspec.Struct, frozen=True, kw_only=True):
     :param shortage_kind: a stable name for that next step.
     :param is_scheduled: whether the timer is known to have made it.
     :param last_scheduled: otherwise the timer's last backup, whose own record this one may have replaced.
+    :param place: the result of :func:`place_of` when it was made.
+    :param entries: the names of its essential files and directories.
+    :param node: the node that has made it.
+    :param is_gone: whether that node sees that it no longer exists. This is never stored.
+    :param last_seen_at: when it was last known to exist, if that node cannot see it. This is never stored.
     """
 
     at: int
@@ -59,6 +67,19 @@ class LastBackup(msgspec.Struct, frozen=True, kw_only=True):
     shortage_kind: str = ""
     is_scheduled: bool = False
     last_scheduled: LastBackup | None = None
+    place: str = ""
+    entries: tuple[str, ...] = ()
+    node: str = ""
+    is_gone: bool = False
+    last_seen_at: int | None = None
+
+
+def place_of(backup: Path) -> str:
+    """Return the name of the place of a backup, or an empty string if its recorded path will not lead there."""
+    with suppress(OSError, ValueError):
+        if _name_of(backup) == str(backup.absolute()):
+            return identify_place(backup)
+    return ""
 
 
 def last_scheduled(backups: Iterable[LastBackup]) -> LastBackup | None:
@@ -104,6 +125,10 @@ def record_backup(config: Config, backup: LastBackup, *, is_scheduled: bool = Fa
         _preserve_failure(config, directory, destination.parent)
         backup = replace(backup, last_scheduled=last_scheduled(read_backups(config, backup.store_id)))
     _write_record(directory, replace(backup, destination=_printable(backup.destination), is_external=is_external))
+    if backup.scope == "cluster":  # it has what the failed backups of this node lack
+        for each in _backups_in(config, destination.parent):
+            if each.scope == "node" and each.failure:
+                _write_record(directory, replace(each, failure="", remedy="", cause=""))
     _supersede_failure(config, directory, destination.parent, is_scheduled)
     if is_scheduled:
         _record_schedule(directory, destination.parent)

@@ -1,5 +1,5 @@
 """
-``callfs backup --cluster``: one consistent backup of the metadata and of the content on all nodes' disks.
+One consistent backup of the metadata and of the content on all nodes' disks.
 
 A lease pauses garbage collection from before the metadata export until the content has been fetched. The backup has
 one copy of each replicated file and k shards of each erasure-coded file. Blobs are named by their SHA-256, so
@@ -8,7 +8,7 @@ relocating a file does not make the next backup fetch it again. An encrypted bac
 
 import os
 from collections import defaultdict
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, closing, suppress
 from functools import cached_property, partial
 from itertools import islice
@@ -18,13 +18,14 @@ from twisted.internet.defer import DeferredLock
 from twisted.internet.task import LoopingCall
 
 from callfs.backends.interfaces import BlobArchived, BlobDamaged, BlobMissing
-from callfs.errors import CallFSError, ContentLost
+from callfs.errors import CallFSError, ContentLost, ServiceUnavailable
 from callfs.jobs.backup_lease import BACKUP_LEASES, RENEW_SECONDS, release_lease, renew_lease
 from callfs.metadata.storage.stored import damaged_ids
-from callfs.model import BlobRef, Inode, LocalPlacement, Placement
+from callfs.model import INLINE, BlobRef, Inode, LocalPlacement, Placement, S3Placement
+from callfs.offline.backup.downloads import Download, is_in_any
 from callfs.offline.backup.unfinished import UnfinishedBackup
 from callfs.offline.blob_tree import BlobTree, Digest, by_digest
-from callfs.offline.catalog import File, blobs_needed
+from callfs.offline.catalog import File, Inventory, blobs_needed
 from callfs.offline.generation import CLUSTER, history
 from callfs.offline.reporting import CommandFailed
 from callfs.runtime.deferreds import returns_deferred
@@ -38,6 +39,17 @@ SetLease = Callable[[str, bool], Awaitable[None]]
 _PAGE_SIZE = 1000
 _CONCURRENT_FILES = 8
 _CHUNK_BYTES = 1 << 20
+
+
+class LeaseRefused(CommandFailed):
+    """Garbage collection cannot be paused, for example because the daemon is not running."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(
+            f"cannot pause garbage collection, so nothing was backed up: {reason}. To back up a stopped node, use "
+            "--this-node"
+        )
+        self.reason = reason
 
 
 class ClusterBackup(UnfinishedBackup):
@@ -81,7 +93,8 @@ class ClusterBackup(UnfinishedBackup):
 
         :raises callfs.backends.localfs.backup_hold.BackupInProgress: another process uses the directory.
         :raises CommandFailed: the directory is unusable, or the store does not have the lease.
-        :raises callfs.errors.CallFSError: the lease cannot be acquired, or the store is unavailable.
+        :raises LeaseRefused: the lease cannot be acquired.
+        :raises callfs.errors.CallFSError: the store is unavailable.
         :raises callfs.errors.KeysUnusable: the context lacks a key of the store.
         :raises OSError: the backup cannot be written.
         """
@@ -93,6 +106,7 @@ class ClusterBackup(UnfinishedBackup):
             async with self._lease():
                 at = context.now()
                 await self.export(context.metadata, at)
+                await context.jobs.run(self._check_room, self._downloads())
                 files = self.inventory.stored_files(self.includes_s3)
                 while page := await context.jobs.run(lambda: list(islice(files, _PAGE_SIZE))):
                     await self._add_files(page)
@@ -113,6 +127,24 @@ class ClusterBackup(UnfinishedBackup):
             for digest in previous.digests():
                 if self._schedule.is_due(digest.id) and not exists(self._prefetched.path(digest.id)):
                     self._verify_previous(digest, self._prefetched)
+
+    def _downloads(self) -> Iterator[Download]:
+        """Yield the blobs that no earlier backup provides."""
+        inventory, key = Inventory(self.unfinished, CLUSTER, self.keys), self.keys.number
+        shared = self._node_backup if self.shares_node_backup else []
+        for file in inventory.skim():
+            is_only_in_s3 = inventory.is_only_in_s3(file)
+            if file.content.placement == INLINE or (is_only_in_s3 and not self.includes_s3):
+                continue
+            trees = [self._prefetched, *shared, *(self._earlier if is_only_in_s3 else self._earlier[:1])]
+            blobs = file.content.stored_blobs()
+            absent = [
+                blob
+                for blob in blobs
+                if not is_in_any(trees, blob, key) and not any(each.has(blob.id, blob.size) for each in shared)
+            ]
+            missing = blobs_needed(file.content) - (len(blobs) - len(absent))
+            yield from (Download(blob, is_only_in_s3) for blob in absent[: max(0, missing)])
 
     def _has_same_key(self) -> bool:
         """Return whether there is a previous backup whose blobs have the names that they get in this one."""
@@ -136,7 +168,10 @@ class ClusterBackup(UnfinishedBackup):
             with suppress(CallFSError):
                 await self._set_lease(name, is_held)
 
-        await self._set_lease(name, True)
+        try:
+            await self._set_lease(name, True)
+        except ServiceUnavailable as error:
+            raise LeaseRefused(str(error)) from None
         renewal = LoopingCall(attempt, True)
         renewal.clock = self._context.clock
         renewal_ended = renewal.start(RENEW_SECONDS, now=False)
@@ -173,6 +208,7 @@ class ClusterBackup(UnfinishedBackup):
         for source in (
             partial(self._take_previous, bool(marked)),
             self._take_from_node_backup,
+            self._take_earlier_object,
             self._fetch,
             self._take_earlier,
         ):
@@ -224,6 +260,10 @@ class ClusterBackup(UnfinishedBackup):
         names = (blob.id, blob.sha256.hex())
         sources = [tree.path(name) for tree in self._node_backup for name in names]
         return await self._context.jobs.run(self._blobs.add_verified, by_digest(blob), sources) is not None
+
+    async def _take_earlier_object(self, path: str, blob: BlobRef) -> bool:
+        """Avoid the download of an object that only the previous backup has omitted."""
+        return isinstance(blob.placement, S3Placement) and await self._take_earlier(path, blob)
 
     async def _take_earlier(self, _path: str, blob: BlobRef) -> bool:
         sources = [tree.path(blob.sha256.hex()) for tree in self._earlier[self._has_same_key() :]]

@@ -1,6 +1,7 @@
 """A point-in-time backup of the metadata and of one node's content, taken while the daemon runs."""
 
 import os
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -10,6 +11,7 @@ from pathlib import Path
 from callfs.backends.localfs.identity import Identity, format_identity
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import BlobRef
+from callfs.offline.backup.downloads import Download, is_in_any
 from callfs.offline.backup.unfinished import UnfinishedBackup
 from callfs.offline.backup.verify import is_disk_of
 from callfs.offline.blob_tree import BlobTree, Digest, by_digest
@@ -131,8 +133,11 @@ class BackupBuilder(UnfinishedBackup):
         return is_damaged
 
     def collect_from_bucket(self, bucket: RemoteBlobs) -> None:
-        """Add the whole content of the files that are only in S3. Call this right after the export."""
+        """Add the whole content of the files that are only in S3, if it fits. Call this right after the export."""
         self.includes_s3 = True
+        self._check_room(self._downloads())
+        if not self.includes_s3:
+            return
         reader = ContentReader([] if self._root is None else [self._root], bucket, keys=self.keys.keyring)
         inventory = Inventory(self.unfinished, self._instance_id, self.keys)
         files = filter(inventory.is_only_in_s3, inventory.skim())
@@ -152,6 +157,15 @@ class BackupBuilder(UnfinishedBackup):
                         self.saved.add(group[0].content.size)
                     else:
                         self.lost += [FileBlob(each.path, each.content) for each in group]
+
+    def _downloads(self) -> Iterator[Download]:
+        inventory, trees = (
+            Inventory(self.unfinished, self._instance_id, self.keys),
+            [self._prefetched, *self._earlier],
+        )
+        for file in filter(inventory.is_only_in_s3, inventory.skim()):
+            if not is_in_any(trees, file.content, self.keys.number):
+                yield Download(file.content, is_only_in_s3=True)
 
     def _fetch(self, reader: ContentReader, files: list[File]) -> None:
         """Add the content that some files have in common, from an earlier backup or else from the bucket."""

@@ -14,6 +14,7 @@ from datetime import datetime, tzinfo
 from callfs.offline.generation import About, Periods
 
 DEFAULT_KEEP = 7
+DEFAULT_PERIODS = Periods(daily=7, weekly=4, monthly=12)
 _SPARE_PERIODS = 2
 """The periods that one jump can invent: the one that it lands in, and the next if it lands near the end."""
 _LONGEST_PAUSE = 8 * 86_400 * 1_000_000

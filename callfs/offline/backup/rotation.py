@@ -9,9 +9,10 @@ neither a backup's key nor new blob IDs matter. A backup whose keys are unavaila
 Only the backups that :func:`callfs.offline.lines.may_expire` leaves to the store take part.
 
 The last complete backup also stays while newer ones omit the content on other nodes or, unless the owner has chosen
-that, the content in S3.
+that, the content in S3. A node's backup that stood in for one of the cluster belongs to the cluster's series.
 """
 
+import heapq
 import hmac
 import os
 import shutil
@@ -33,7 +34,7 @@ from callfs.offline.backup.retention import select_kept
 from callfs.offline.backup.verify import check_origin
 from callfs.offline.catalog import Inventory, blobs_needed, index_error
 from callfs.offline.content import ContentReader
-from callfs.offline.generation import CLUSTER, METADATA, About, NoBackup, Periods, history
+from callfs.offline.generation import CLUSTER, METADATA, About, NoBackup, Periods, backups_of, history
 from callfs.offline.keys import BackupKeys, confirm_backup
 from callfs.offline.lines import acting_as, may_expire
 from callfs.offline.reporting import SILENT, Reporter
@@ -184,6 +185,8 @@ def prune_backups(
         first_at = min(each.at for each in found.values() if each.store_id == store_id)
         earlier = history(directory, continued, store_id)
         found = {generation: about for generation, about in earlier.items() if about.at < first_at} | found
+    if instance_id == CLUSTER:
+        found = _with_stand_ins(found, backups_of(directory, store_id))
     series, keys_of = {}, {}
     for generation, about in found.items():
         if about.store_id != store_id or not may_expire(own, about):
@@ -198,7 +201,7 @@ def prune_backups(
         series = {generation: replace(about, periods=periods) for generation, about in series.items()}
     wants_s3 = not (excludes_s3 or list(series.values())[-1].excludes_s3)
     # With tiering, every backup is the last one with some file, so none would ever be removed.
-    excludes_s3 = not wants_s3 or not any(each.includes_s3 for each in series.values())
+    excludes_s3 = not wants_s3 or not list(series.values())[-1].includes_s3
 
     surveyed: list[Path] = []
     scanned: dict[Path, Inventory] = {}
@@ -241,11 +244,25 @@ def prune_backups(
                 return False
         return not inventory.has_gap(wants_s3 and not about.includes_s3)
 
+    def has_all_objects(generation: Path) -> bool:
+        inventory = Inventory(generation, found[generation].instance_id, keys_of[generation])
+        reader = ContentReader([generation], keys=keys)
+        try:
+            return all(
+                reader.has_pieces(each.content) for each in filter(inventory.is_only_in_s3, inventory.skim())
+            )
+        except NoBackup:
+            return False
+
     with closing(digests.database):
         plan = plan_rotation(series, keep, examine)
-    if plan.removed and (complete := next(filter(is_complete, reversed(series)), None)) in plan.removed:
-        plan.removed.remove(complete)
-        report.warn(f"Kept {complete}, because it is the last complete backup.")
+    for complete in filter(is_complete, reversed(series)) if plan.removed else ():
+        if complete in plan.removed:
+            plan.removed.remove(complete)
+            report.warn(f"Kept {complete}, because it is the last complete backup.")
+        # The plan has not looked for the objects that a backup lacks because the bucket was unavailable.
+        if not (wants_s3 and excludes_s3 and found[complete].includes_s3) or has_all_objects(complete):
+            break
     for generation, paths in plan.held.items():
         files = count_text(len(paths), "file")
         report.warn(f"Kept {generation}, because newer backups lack the content of {files}, such as {paths[0]}")
@@ -253,6 +270,17 @@ def prune_backups(
     for generation in removed:
         _remove(generation)
     return len(removed)
+
+
+def _with_stand_ins(series: dict[Path, About], backups: Mapping[Path, About]) -> dict[Path, About]:
+    """Insert the stand-ins that precede the newest backup of a cluster into its series."""
+    last_at = list(series.values())[-1].at
+    stand_ins = [
+        (path, about)
+        for path, about in backups.items()
+        if about.is_stand_in and about.at < last_at and path not in series
+    ]
+    return dict(heapq.merge(stand_ins, series.items(), key=lambda item: item[1].at))
 
 
 def _remove(generation: Path) -> None:

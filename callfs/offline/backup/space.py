@@ -86,13 +86,13 @@ def failed_bytes(directory: Path, instance_id: str, root: Path | None) -> int:
 
 
 def held_back(
-    directory: Path, instance_id: str, keep: int, periods: Periods | None, own: About | None = None
+    directory: Path, instance_id: str, keep: int, periods: Periods, own: About | None = None
 ) -> list[Path]:
     """Return the backups that remain after a rotation, although its rules do not select them."""
     if not (series := _expirable(directory, instance_id, own)):
         return []
     manifests = list(series.values())
-    selected = select_kept(manifests, keep, manifests[-1].periods if periods is None else periods)
+    selected = select_kept(manifests, keep, periods)
     return [each for index, each in enumerate(series) if index not in selected]
 
 

@@ -1,16 +1,16 @@
 """The directory in which a backup is assembled, from locking it to giving it its final name."""
 
+import errno
 import fcntl
 import os
 import shutil
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 
 import msgspec
-from msgspec.structs import replace
 
 from callfs.backends.localfs.backup_hold import BackupInProgress
 from callfs.encryption.files import key_of, name_in
@@ -21,6 +21,7 @@ from callfs.metadata.export.copy_store import export_metadata
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.encryption import NO_ENCRYPTION, Encryption
 from callfs.offline.backup.concurrent_check import ConcurrentCheck
+from callfs.offline.backup.downloads import Download, measure
 from callfs.offline.backup.schedule import VerificationSchedule
 from callfs.offline.blob_tree import BlobTree
 from callfs.offline.catalog import Inventory
@@ -42,12 +43,11 @@ from callfs.offline.generation import (
     version_for,
 )
 from callfs.offline.keys import NO_KEYS, BackupKeys, confirm_backup, confirm_store, read_encryption
-from callfs.offline.lines import previous_of
 from callfs.offline.reporting import CommandFailed, Total
 from callfs.offline.saved_secrets import SavedSecrets
 from callfs.offline.saved_settings import SettingsOrder, settings_digest
 from callfs.runtime.disk_check import DiskNotMounted, require_disk
-from callfs.runtime.disk_space import is_disk_full_error
+from callfs.runtime.disk_space import free_bytes, is_disk_full_error
 from callfs.runtime.durable_files import make_directories, sync_directory
 from callfs.runtime.file_owner import copy_owner
 from callfs.runtime.file_status import exists, is_directory, is_symlink, matching
@@ -72,10 +72,14 @@ class UnfinishedBackup:
     :ivar verify_every: the number of backups that together read all unchanged blobs.
     :ivar includes_s3: whether content that is only in S3 is saved too.
     :ivar excludes_s3: whether the owner has chosen to omit it.
+    :ivar unsaved_s3_bytes: the room that this content would have needed, if it is omitted for lack of that.
+    :ivar undecided: see :class:`About`, which gets ``s3`` only if the backup omits something there.
+    :ivar is_stand_in: see :class:`About`.
     :ivar secrets: the secrets to save.
     :ivar settings: the request to save the settings too.
     :ivar settings_error: why that has failed, if it has. The backup is completed without them.
-    :ivar periods: the calendar rules of the rotation, or ``None`` for those of the store's previous backup.
+    :ivar keep: the number of newest backups that the rotation keeps.
+    :ivar periods: its calendar rules.
     :ivar read_copy: reads what decides the backup's line. Without it, the backup has none.
     :ivar copy: its result, from just before the export.
     :ivar takes_over: whether the backup's line becomes the owner in any case.
@@ -89,10 +93,14 @@ class UnfinishedBackup:
         self.verify_every = 1
         self.includes_s3 = False
         self.excludes_s3 = False
+        self.unsaved_s3_bytes = 0
+        self.undecided: frozenset[str] = frozenset()
+        self.is_stand_in = False
         self.secrets: SavedSecrets | None = None
         self.settings: SettingsOrder | None = None
         self.settings_error: Exception | None = None
-        self.periods: Periods | None = None
+        self.keep = 0
+        self.periods = Periods()
         self.read_copy: Callable[[], Awaitable[Copy]] | None = None
         self.copy: Copy | None = None
         self.takes_over = False
@@ -204,6 +212,20 @@ class UnfinishedBackup:
                 self.unread.add(size)
         return is_linked
 
+    def _check_room(self, downloads: Iterable[Download]) -> None:
+        """
+        Leave out the content that is only in S3 if the disk has no room for all downloads.
+
+        :raises OSError: it has no room for the others either.
+        """
+        if not os.statvfs(self.unfinished).f_blocks:
+            return  # some FUSE file systems report no sizes
+        sizes, free = measure(downloads), free_bytes(self.unfinished)
+        if sizes.from_disks > free:
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(self.unfinished))
+        if sizes.from_disks + sizes.from_s3 > free:
+            self.includes_s3, self.unsaved_s3_bytes = False, sizes.from_s3
+
     def _acquire_lock(self) -> None:
         try:
             require_disk(self._directory, self._root, remember=True)
@@ -271,6 +293,10 @@ class UnfinishedBackup:
             follows_at=max((each.at for each in earlier), default=0),
             includes_s3=self.includes_s3,
             excludes_s3=self.excludes_s3,
+            undecided=tuple(sorted(self.undecided if self.inventory.in_s3 else self.undecided - {"s3"})),
+            is_stand_in=self.is_stand_in,
+            keep=self.keep,
+            periods=self.periods,
             version=version_for(self._instance_id, bool(fingerprints)),
             metadata_crc32=None if self.inventory.damaged else self.inventory.crc32,
             settings_sha256=settings_digest(self.unfinished) or msgspec.UNSET,
@@ -278,8 +304,6 @@ class UnfinishedBackup:
         )
         if self.copy is not None:
             about = place(about, self.copy, list(backups_of(self._directory, store_id).values()), self.takes_over)
-        previous = previous_of(about, [each for each in earlier if each.store_id == store_id])
-        about = replace(about, periods=self.periods or (Periods() if previous is None else previous.periods))
         (self.unfinished / MANIFEST).write_bytes(msgspec.json.format(msgspec.json.encode(about)) + b"\n")
         if self.secrets is not None:
             with self.keys.create(self.unfinished / SECRETS) as file:

@@ -227,8 +227,8 @@ class Restore:
                 raise CommandFailed(f"cannot restore into the bucket: {error} Nothing was changed") from error
             if isinstance(error, S3Unusable) and inventory.in_s3 and not is_live:  # the daemon would not start
                 raise CommandFailed(
-                    f"cannot restore into the bucket: {error} If it is lost, use a backup that was made with "
-                    "--include-s3. Then configure a new bucket, or restore to the disks with --bucket-lost. "
+                    f"cannot restore into the bucket: {error} If it is lost, use a backup that includes the "
+                    "bucket. Then configure a new bucket, or restore to the disks with --bucket-lost. "
                     "Nothing was changed"
                 ) from error
             return False  # the disks can still be restored, and the final check reports the bucket

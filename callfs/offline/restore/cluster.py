@@ -92,7 +92,7 @@ class ClusterRestore(Restore):
         if self._inventory.elsewhere:
             raise CommandFailed(
                 f"{self._generation} lacks the content of other nodes, so it can only be restored onto a node like "
-                "its own; check backend.localfs_root_path, or use a backup with --cluster. Nothing was changed"
+                "its own; check backend.localfs_root_path, or use a backup of the cluster. Nothing was changed"
             )
         if not names and (is_sqlite or ((is_new_shape or is_made_by_init(config)) and not is_offline)):
             names = frozenset([own])

@@ -30,8 +30,8 @@ def test_every_version_outlives_the_bucket(start_daemon):
     alice, old = node.client(), {f"/archive/{name}": os.urandom(300_000) for name in ("a", "b", "tree/c", "d")}
     for path, content in old.items():
         alice.stored(path, content)
-    assert "drop out of default backups" in run(node, "policy set /archive --s3-after 1s --dry-run")
-    assert "drop out of default backups" in run(node, "policy set /archive --s3-after 1s --keep 1d --overwrites")
+    assert "backups" not in run(node, "policy set /archive --s3-after 1s --dry-run")
+    assert "backups" not in run(node, "policy set /archive --s3-after 1s --keep 1d --overwrites")
     eventually(lambda: not node.blobs(), within_seconds=60, what="the tiering")
     with Client(node.origin, node.keys["alice"]) as client:
         client.write("/archive/a", b"second")

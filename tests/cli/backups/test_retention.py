@@ -1,12 +1,19 @@
 """The daily, weekly and monthly rules of the rotation."""
 
+import re
 from datetime import UTC, datetime, timedelta, timezone
+from pathlib import Path
 
 import pytest
 
+from callfs.cli.backups.order import Order
+from callfs.cli.backups.planning import complete, read_earlier
+from callfs.cli.setup import service
+from callfs.cli.setup.backups import Retention
+from callfs.config.schema import Config
 from callfs.offline.backup.retention import select_kept
 from callfs.offline.backup.rotation import prune_backups
-from callfs.offline.generation import METADATA, About, Periods, read_manifest
+from callfs.offline.generation import METADATA, About, Periods
 from tests.cli.backups.test_making import Node, damage, saved
 
 NIGHTLY = Periods(7, 4, 12)
@@ -84,7 +91,7 @@ def node(tmp_path):
     return node
 
 
-def back_up(node, day, periods=None):
+def back_up(node, day, periods=Periods()):
     node.days, making = day - 1, node.making()
     making.periods = periods
     making.prefetch()
@@ -107,11 +114,18 @@ def test_the_last_intact_copy_of_a_file_in_a_monthly_backup_is_kept(node):
     assert (sorted(node.backups.iterdir()), saved(made[1], "/f")) == (made[1:], b"content")
 
 
-def test_the_rules_last_until_they_are_replaced_and_only_for_their_store(node):
-    back_up(node, 5, NIGHTLY)
-    assert read_manifest(back_up(node, 6)).periods == NIGHTLY
-    store, node.store = node.store, "d" * 32
-    assert read_manifest(back_up(node, 7)).periods == Periods()
-    node.store = store
-    back_up(node, 8, Periods())
-    assert read_manifest(back_up(node, 9)).periods == Periods()
+def test_a_backup_without_options_has_the_jobs_rules_but_only_those_of_its_store(node):
+    config = Config()
+    order = Order(node.backups, node.name, 7, Periods(), 1, None, None, None, None, True, has_own_rules=False)
+
+    def rules(store_id):
+        planned = complete(order, config, [], read_earlier(node.backups, node.name, store_id))
+        return Retention(planned.keep, planned.periods)
+
+    unit = (Path(service.__file__).parent / "units/callfs-backup.service").read_text()
+    nightly = Retention.of_unit({"BACKUP_KEEP": re.search(r"BACKUP_KEEP=(.*)", unit)[1]})
+    assert rules(node.store) == nightly == Retention(7, NIGHTLY)
+    back_up(node, 5, Periods(monthly=24))
+    assert (rules(node.store), rules("d" * 32)) == (Retention(7, Periods(7, 4, 24)), nightly)
+    back_up(node, 6, Periods())
+    assert rules(node.store) == nightly

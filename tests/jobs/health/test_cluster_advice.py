@@ -214,7 +214,7 @@ class TestAdvice(AdviceCase):
     @follows_advice("callfs.jobs.health.redundancy", "run callfs backup regularly, with")
     @follows_advice("callfs.jobs.health.backups", "with a destination on another disk", "if another tool protects")
     async def test_only_a_recent_whole_backup_on_another_disk_counts(self):
-        await self.advises("callfs backup --cluster", "if another tool protects")
+        await self.advises("run callfs backup regularly", "if another tool protects")
         day = 86400 * 10**6
         flaws = [{"is_external": False}, {"omits_s3": True}, {"scope": "node"}]
         for fields in (*flaws, {"at": self.now() - day}, {"at": self.now() + day}):

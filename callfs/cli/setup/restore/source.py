@@ -147,9 +147,9 @@ class Source:
         if self.about.includes_s3:
             return
         if self._options.bucket_lost:
-            yield "this backup was made without --include-s3, so any files that were only in the bucket are lost"
+            yield "this backup omits the bucket, so any files that were only in the bucket are lost"
         if whole := [name for name, about in self.backups.items() if about.includes_s3]:
-            yield f"the last backup with --include-s3 is not this one, but {whole[-1]}"
+            yield f"the last backup that includes the bucket is not this one, but {whole[-1]}"
 
     def age_warnings(self) -> Iterator[str]:
         """Yield what is lost because this backup is not the newest."""

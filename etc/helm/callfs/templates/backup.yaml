@@ -100,8 +100,8 @@ spec:
                 {{- end }}
                 {{- end }}
                 {{- if $isStateless }}
+                # The series must not be named after this pod.
                 - --cluster
-                - --include-s3
                 {{- end }}
                 {{- if $backup.offsite.existingSecret }}
                 - {{ $offsite }}
