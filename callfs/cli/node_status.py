@@ -15,6 +15,7 @@ from callfs.cli.running_daemon import running_pid
 from callfs.cli.status_report import fetch_report, upgrade_step
 from callfs.client import CallFSError
 from callfs.config.schema import Config
+from callfs.jobs.health.backup_presence import BackupPresence
 from callfs.jobs.health.backups import check_backups, check_scheduled_backup
 from callfs.jobs.health.conversion import check_conversion
 from callfs.jobs.health.last_backup import read_backups
@@ -81,9 +82,8 @@ def report_of_node(config: Config, config_file: Path | None) -> dict[str, Any]:
     backup_at = None
     with suppress(RootUnusable):  # check_machine reports an unusable directory
         if root is not None and (identity := DataDirectory(root, secrets.token_bytes).identity()):
-            backup, backup_at = check_backups(
-                {node: read_backups(config, identity.store_id)}, [node], now, 0, False
-            )
+            backups = BackupPresence(lambda: now).observe(lambda: read_backups(config, identity.store_id))
+            backup, backup_at = check_backups({node: backups}, [node], now, 0, False)
             found.append(msgspec.structs.replace(backup, node=node))
     # The other nodes of a cluster are unknown, so this node's backup may not cover the store.
     return Assessment(node, now, found, backup_at if config.metadata_store.type == "sqlite" else None).as_json()

@@ -3,6 +3,7 @@
 import math
 import os
 from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -19,6 +20,7 @@ from callfs.daemon.storage import LocalDisk, SharedBucket
 from callfs.errors import CallFSError, MetadataUnavailable, PeerUnavailable
 from callfs.jobs.bucket.reports import BucketReport
 from callfs.jobs.health.acme import AcmeState
+from callfs.jobs.health.backup_presence import BackupPresence
 from callfs.jobs.health.backups import check_scheduled_backup
 from callfs.jobs.health.conversion import check_conversion
 from callfs.jobs.health.encryption import check_encryption
@@ -30,6 +32,7 @@ from callfs.jobs.health.machine import check_machine, machine_id
 from callfs.jobs.health.overload import TooManyConnections
 from callfs.jobs.health.planned import is_catching_up
 from callfs.jobs.health.store import check_checksums
+from callfs.jobs.health.stored_backups import read_stored_backups
 from callfs.jobs.notifications.notifier import SenderState
 from callfs.metadata.storage.encryption import encryption_of
 from callfs.model import Instance, LocalPlacement, S3Placement
@@ -92,22 +95,29 @@ class NodeReports:
         self._readiness = readiness
         self._machine_lock = Mutex()
         self._machine = machine_id()
+        self._presence = BackupPresence(context.now)
         self._results: dict[Subject, tuple[float, list[Finding] | Exception]] = {}
 
     async def own(self, with_checks: bool, cached: bool = False) -> SelfReport:
         """Return the report of this node. With ``cached``, it may reuse recent results."""
         context, config, found = self._context, self.loaded.config, []
         backups: list[LastBackup] | None = None
+        stored: list[LastBackup] = []
         catching_up = False
 
         async def find_backups() -> list[Finding]:
-            nonlocal backups, catching_up
+            nonlocal backups, stored, catching_up
             if record_directory(config) is not None:
-                backups = await self._run_blocking(read_backups, config, context.metadata.store_id)
+                read = partial(read_backups, config, context.metadata.store_id)
+                backups = await self._run_blocking(self._presence.observe, read)
                 max_age = config.integrity.max_backup_age
                 if is_catching_up(backups, self._stopped_at(), self._started_at, context.now(), max_age):
                     catching_up = await self._run_blocking(has_timer, config)
                 return await self._run_blocking(check_scheduled_backup, config)
+            with suppress(CallFSError):  # the check of the store reports this
+                records = await read_stored_backups(context.metadata)
+                if own := [each for each in records if each.node == context.settings.instance_id]:
+                    stored = await self._run_blocking(self._presence.observe, own.copy)
             return []
 
         if with_checks:
@@ -125,6 +135,7 @@ class NodeReports:
             backups,
             catching_up,
             context.omitted_heartbeat.at,
+            stored,
         )
 
     async def _recent(self, subject: Subject, check: Callable[[], Check], max_age_seconds: float) -> list[Finding]:

@@ -8,6 +8,7 @@ the daemon is down, the commands run the checks of the machine in their own proc
 - ``stored_backups``: the backups that diskless nodes have made
 - ``second_copy``: the record that a backup has met another copy of the store
 - ``last_backup``: the record that a verified backup leaves on its node
+- ``backup_presence``: checks that the recorded backups still exist
 - ``backups``: the age of the last backup of the whole store
 - ``coverage``: what the newest backup cannot restore
 - ``backup_node``: remembers which node backs up the cluster

@@ -8,7 +8,7 @@ problem. Diskless nodes reuse the assessment of the holder of the maintenance le
 The checks between nodes grow with the square of their number, whereas heartbeats and polls grow linearly.
 """
 
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
@@ -86,6 +86,7 @@ class SelfReport(msgspec.Struct, frozen=True):
     :param findings: empty unless checks were requested.
     :param machine: see :func:`callfs.jobs.health.machine.machine_id`.
     :param backups: its recorded backups, or ``None`` if they are unknown or it has no disk to record them on.
+    :param stored_backups: on a diskless node, its view of the backups that it has recorded in the store.
     :param is_catching_up: see :func:`callfs.jobs.health.planned.is_catching_up`.
     :param omitted_heartbeat_at: the time of the last heartbeat that it did not store because it was idle.
     """
@@ -98,6 +99,7 @@ class SelfReport(msgspec.Struct, frozen=True):
     backups: Sequence[LastBackup] | None = None
     is_catching_up: bool = False
     omitted_heartbeat_at: int | None = None
+    stored_backups: Sequence[LastBackup] = ()
 
 
 @dataclass
@@ -206,6 +208,7 @@ class Inspector:
         self._assessed_alarms: list[Finding] = []
         # The last known inputs of the backup check, so that an outage does not clear its alarm.
         self._backups: dict[str, Sequence[LastBackup]] = {}
+        self._stored_backups: Sequence[LastBackup] = ()
         self._disks = [self.instance_id] if store_type == "sqlite" else ["any node"]
         self._needs_backup = store_type == "sqlite"
         self._backup_node = ""
@@ -295,6 +298,9 @@ class Inspector:
     def _check_backups(self, seen: _Round, found: list[Finding]) -> tuple[Finding, int | None]:
         records = {node: each.backups for node, each in seen.reports.items() if each.backups is not None}
         self._backups |= records
+        if self._stored_backups:
+            observed = {each.destination: each for one in seen.reports.values() for each in one.stored_backups}
+            self._backups[_DISKLESS] = [_as_observed(each, observed) for each in self._stored_backups]
         if seen.survey is not None:
             self._disks = list(seen.survey.cluster.topology.zones)
             # The stop of a node does not make a backup necessary that was optional before.
@@ -318,7 +324,8 @@ class Inspector:
 
         def protects(backup: LastBackup) -> bool:
             age = self.now() - backup.at
-            return backup.is_external and not backup.omits_s3 and -_MAX_BACKUP_SKEW <= age <= max_age
+            is_whole = not (backup.omits_s3 or backup.is_gone)
+            return backup.is_external and is_whole and -_MAX_BACKUP_SKEW <= age <= max_age
 
         last = covering({node: list(filter(protects, found)) for node, found in self._backups.items()}, self._disks)
         return None if last is None else last.at
@@ -356,7 +363,7 @@ class Inspector:
         found += await check_refused_changes(context.metadata)
         found += await check_sync_targets(context)
         if stored := await read_stored_backups(context.metadata):
-            self._backups[_DISKLESS] = stored
+            self._stored_backups = stored
         found += await check_rewind(context.metadata, S3_BACKEND in context.backends)
         if S3_BACKEND in context.backends:
             found += await check_second_database(context.metadata)
@@ -436,6 +443,13 @@ class Inspector:
             return (await self._reports.of_peer(node, False, _VERSION_SECONDS)).version
         except PeerUnavailable:
             return None
+
+
+def _as_observed(stored: LastBackup, observed: Mapping[str, LastBackup]) -> LastBackup:
+    """Return a stored record with what its node sees of the backup. That node may no longer exist."""
+    if (view := observed.get(stored.destination)) is None:
+        return replace(stored, last_seen_at=stored.at)
+    return replace(stored, is_gone=view.is_gone, last_seen_at=view.last_seen_at)
 
 
 def _check_single_copies(status: Status) -> list[Finding]:
