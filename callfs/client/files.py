@@ -309,7 +309,7 @@ class FileMethods(ReaderMethods):
         :param recursive: whether to delete a directory's contents as well.
         :param if_match: the entity tag that the file must still have.
         :param if_readable: whether you must still be able to read the entry, which its owner may have made private.
-        :param permanent: whether to bypass the trash. This requires the level ``manage``.
+        :param permanent: whether to bypass the trash, and delete the versions too. This requires ``manage``.
         :return: how to restore the entry, or ``None`` if it was not retained.
         """
         options = {"recursive": recursive, "permanent": permanent}

@@ -27,6 +27,7 @@ The users' file operations, built on :mod:`callfs.storage`, the metadata store a
 - ``policies``: storage and history policies of directories
 - ``history/``, ``history_items``: the trash, versions and rollback
 - ``history_shortlist``, ``history_sieve``, ``history_order``: the items that a listing examines, and their order
+- ``permanent_deletion``: deletes files together with their versions
 - ``erase/``: destroys a path together with its history and uploads
 - ``devices``: names the keys that the history records
 - ``changes/``, ``feed_entries``, ``webhooks/``: the change feed and its subscribers

@@ -22,6 +22,7 @@ from callfs.fs.copies.copy_file import (
 from callfs.fs.copies.copy_tree import CopyOptions
 from callfs.fs.history_items import Item
 from callfs.fs.listing import Listing, list_page, open_listing
+from callfs.fs.permanent_deletion import remove_permanently
 from callfs.fs.recent import RecentFiles, recent_files
 from callfs.fs.search import Criteria, search
 from callfs.fs.tree_reader import READ_AHEAD_BYTES, Filter, TreeReader
@@ -210,9 +211,19 @@ class Session(msgspec.Struct, frozen=True):
         recursive: bool = False,
         directory_expected: bool = False,
         preconditions: Preconditions = NO_PRECONDITIONS,
+        *,
+        permanent: bool = False,
         **options: bool,
     ) -> Operation[Item | None]:
-        """Remove a file or directory. See :func:`callfs.fs.namespace.remove`."""
+        """
+        Remove a file or directory. See :func:`callfs.fs.namespace.remove`.
+
+        :param permanent: see :func:`callfs.fs.permanent_deletion.remove_permanently`.
+        """
+        if permanent:
+            return remove_permanently(
+                self._context, self.principal, path, recursive, directory_expected, preconditions
+            )
         return namespace.remove(
             self._context, self.principal, path, recursive, directory_expected, preconditions, **options
         )

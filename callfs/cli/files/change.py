@@ -247,7 +247,7 @@ def _pairs(
 @click.argument("paths", nargs=-1, required=True, metavar="[NAME:]PATH...")
 @click.option("-r", "-R", "--recursive", is_flag=True, help="Delete directories and their contents.")
 @click.option("-f", "--force", is_flag=True, help="Ignore paths that do not exist.")
-@click.option("--permanent", is_flag=True, help="Bypass the trash. This requires the level manage.")
+@click.option("--permanent", is_flag=True, help="Bypass the trash, and delete the versions too. This needs manage.")
 def rm(paths: tuple[str, ...], recursive: bool, force: bool, permanent: bool) -> None:
     """
     Delete files and empty directories on a server. Paths can contain the wildcards '*' and '?'.

@@ -253,10 +253,11 @@ def empty(
     path: str, version: str | None, key_id: str | None, since: datetime | None, yes: bool, as_json: bool
 ) -> None:
     """
-    Permanently delete the trash and the old versions at and below PATH. This requires the level manage.
+    Permanently delete the trash and the old versions at and below PATH. This requires the level manage, and
+    includes what other users have deleted.
 
-    Without it, you can take back your own upload: if PATH itself is in the trash and you wrote all of its versions,
-    it becomes private. The exit status still says that it was not deleted.
+    Without manage, you can take back your own upload: if PATH itself is in the trash and you wrote all of its
+    versions, it becomes private. The exit status still says that it was not deleted.
 
     To take back a directory, you must own and have written everything that is or was in it, and it must have no
     grants for others. Taking back ends your links, and does not work in a bucket with S3 versioning.
@@ -267,7 +268,7 @@ def empty(
     if (key_id is None) != (since is None) or (key_id is not None and version is not None):
         raise click.UsageError("--key and --since require each other, and cannot be combined with --version")
     with _connected("trash empty", path) as (client, remote, failures):
-        subject = "the trash and all old versions at and below" if version is None else f"version {version} of"
+        subject = "all users' trash and old versions at and below" if version is None else f"version {version} of"
         items = None
         if key_id is not None and since is not None:
             items = select_items(client, remote, key_id, since, failures)

@@ -28,6 +28,7 @@ from callfs.fs.history.ways_in import LinkIndex, WayIn
 from callfs.fs.history.withdrawing import withdraw
 from callfs.fs.history_items import FoundItem, Item, ItemReader, Position
 from callfs.fs.links.shared import SharedLinks
+from callfs.fs.permanent_deletion import find_versions, purge_versions
 from callfs.fs.read import open_with_retry
 from callfs.fs.types import OpenFile
 from callfs.metadata.commands import Purge, PurgeReason
@@ -52,6 +53,9 @@ MAX_SECONDS = 5.0
 
 _PURGE_BATCH_SIZE = 20
 """This keeps each command as short as a few writes."""
+_VERSIONS, _TRASH = "versions", "trash"
+_PURGE_STAGES = {_VERSIONS: (Kind.OVERWRITTEN,), _TRASH: (Kind.DELETED, Kind.REPLACED)}
+"""The versions go first, because those of a renamed file are found only through that file."""
 _MAX_STEPS = 1000
 _TRACES_PER_PAGE = 2000
 
@@ -316,33 +320,56 @@ class History:
         recursive: bool = False,
         version: str | None = None,
         cursor: str | None = None,
+        with_versions: bool = False,
     ) -> PurgePage:
         """
         Destroy one version of a path, or a page of the items that :meth:`list` returns. Firm items stay.
 
         An item at the path itself that has to stay is withdrawn if possible; see :func:`withdraw`.
+
+        :param with_versions: whether a deleted ``version`` takes the earlier versions of its files with it.
         """
         if principal.level < Level.MANAGE:
             raise PermissionDenied(f"this key allows only {principal.level.label}, and purging needs manage")
+        if with_versions and version is None:
+            raise BadRequest("with_versions needs a version")
         if version is not None:
             if recursive or cursor:
                 raise BadRequest("a version can't be combined with recursive or a cursor")
             item = await self._reader(principal, path).find(path, version)
+            if with_versions and item.retained.kind is not Kind.OVERWRITTEN:
+                return await self._context.background.run(self._destroy_with_versions(principal, path, item))
             return await self._destroy(principal, path, ItemPage([item], None), _NOTHING_PURGED)
         clock, result = self._context.clock, _NOTHING_PURGED
         if recursive and paths.is_within(principal.scope, path):
             path = principal.scope
         deadline, reader = clock.seconds() + MAX_SECONDS, self._reader(principal, path)
+        request = f"purge {path}"
+        stage, *rest = self._cursors.decode(request, cursor) or (_VERSIONS,)
+        after = tuple(rest)
         while True:
             began_seconds = clock.seconds()
-            page = await self._page(
-                f"list {path}", partial(reader.scan, path, recursive), None, cursor, _PURGE_BATCH_SIZE
-            )
-            result = await self._destroy(principal, path, page, result)
-            if (cursor := page.cursor) is None or clock.seconds() >= deadline:
+            scan = reader.scan(path, recursive, after)
+            items, position = await self._collect(scan, _PURGE_STAGES[stage], after, _PURGE_BATCH_SIZE)
+            if position is None and stage == _VERSIONS:
+                stage, position = _TRASH, ()
+            cursor = self._cursors.encode(request, None if position is None else (stage, *position))
+            result = await self._destroy(principal, path, ItemPage(items, cursor), result)
+            if position is None or clock.seconds() >= deadline:
                 return result
+            after = position
             if busy_seconds := clock.seconds() - began_seconds:
                 await deferLater(clock, busy_seconds)  # leave the store to other requests for as long
+
+    async def _destroy_with_versions(self, principal: Principal, path: str, item: FoundItem) -> PurgePage:
+        """Purge a deleted entry, and then the versions of its files as far as the principal may."""
+        context, inode = self._context, replace(item.inode, path=item.hidden_path)
+        versions = await find_versions(context, principal, item.place.path, inode)
+        result = await self._destroy(principal, path, ItemPage([item], None), _NOTHING_PURGED)
+        if not result.purged:
+            return result
+        purged = await purge_versions(context, principal, versions.permitted)
+        return PurgePage(result.purged + purged, versions.firm, versions.denied, None)
 
     async def _destroy(self, principal: Principal, path: str, page: ItemPage, earlier: PurgePage) -> PurgePage:
         """Purge a page of items, and add the result to that of the earlier pages."""

@@ -80,7 +80,13 @@ _READ_PARAMETERS = (
     CURSOR,
     _PURGED_CURSOR,
 )
-_PURGE_PARAMETERS = (_VERSION, _RECURSIVE, CURSOR)
+_WITH_VERSIONS = Parameter(
+    "with_versions",
+    "With the version of a deleted entry: also its files' earlier versions.",
+    bool,
+    is_reserved=False,
+)
+_PURGE_PARAMETERS = (_VERSION, _WITH_VERSIONS, _RECURSIVE, CURSOR)
 _ROLLBACK_PARAMETERS = (_TO, _DRY_RUN, _RENAMES, _ONLY_USER, _ONLY_KEY, _TRASH_NEW, CURSOR)
 _Devices = Callable[[Actor], Awaitable[FoundDevice]]
 _NextCursor = Annotated[Cursor, Meta(description="Present if more follows, even after an empty page.")]
@@ -454,7 +460,9 @@ class HistoryResource:
         """
         await _check_query_only(request, _PURGE_PARAMETERS)
         recursive, version = _RECURSIVE.of(request), _version(_VERSION.of(request))
-        page = await self._history.purge(request.principal, request.path, recursive, version, _cursor(request))
+        page = await self._history.purge(
+            request.principal, request.path, recursive, version, _cursor(request), _WITH_VERSIONS.of(request)
+        )
         return Purged(page.purged, page.protected, page.denied, page.withdrawn or UNSET, page.cursor or UNSET)
 
     @route(router, "/v1/rollback/{path}", methods=("POST",), parameters=_ROLLBACK_PARAMETERS, headers={})

@@ -129,9 +129,22 @@ def take_a_version_home(office):
 
 def delete_permanently(office):
     file, _ = office.pick_file()
-    manager = office.manager_of(file.area)
-    office.cli(manager, "rm", "--permanent", file.path)
-    office.oracle.delete(file, permanently=True)
+    oracle, manager = office.oracle, office.manager_of(file.area)
+    versions = [each for each in oracle.promised() if each.file is file]
+    if office.cli(manager, "rm", "--permanent", file.path, check=False).exit_code:
+        is_foreign = any(past.area is not file.area for each in oracle.contents.values() for past in each.pasts)
+        assert manager != ADMIN, "rule 5: an administrator cannot delete a file permanently"
+        assert is_foreign, f"rule 5: {manager} cannot delete {file.path} permanently"
+        checks.check_history(office, [])
+        office.cli(ADMIN, "rm", "--permanent", file.path)
+    certain = {each.size for each in versions if oracle.is_tracked(file) and not (each.copies or each.stays_at)}
+    oracle.delete(file, permanently=True)
+    for content in oracle.promised():
+        if content.file is file or not (oracle.is_tracked(content.file) and oracle.is_tracked(file)):
+            content.is_promised = False
+    left = certain.intersection(item["size"] for item in checks.history(office))
+    assert not left, f"rule 5: the history still has the versions {left} of {file.path}"
+    checks.check_history(office, [])
 
 
 def empty_the_trash(office):
@@ -389,7 +402,7 @@ def upload_beyond_a_directory_quota(office):
     for number in range(6):
         (local / str(number)).write_bytes(bytes(LARGE))
     office.cli(ADMIN, "mkdir", path)
-    office.cli(ADMIN, "policy", "set", path, "--quota", LARGE * 3 // 2)
+    office.cli(ADMIN, "policy", "set", path, "--quota", f"{LARGE * 3 // 2}B")
     assert office.cli(ADMIN, "put", local, path, check=False).exit_code, "rule 5: put reports no refusal"
     used = office.get(ADMIN, f"/v1/usage{path}").json()["bytes"]
     office.cli(ADMIN, "rm", "-r", "--permanent", path)
@@ -404,7 +417,7 @@ def churn_under_a_child_quota(office):
         (local / str(number)).write_bytes(bytes(LARGE))
     office.cli(ADMIN, "mkdir", top)
     office.cli(ADMIN, "mkdir", f"{top}/dan")  # a limit on an unused directory would apply at once
-    office.cli(ADMIN, "policy", "set", top, "--child-quota", quota, "--keep", "30d")
+    office.cli(ADMIN, "policy", "set", top, "--child-quota", f"{quota}B", "--keep", "30d")
 
     def churn(*customers):
         for customer in customers:

@@ -336,7 +336,12 @@ class FileResource:
         methods=("DELETE",),
         parameters=(
             Parameter("recursive", "Delete a directory and all of its contents.", bool),
-            Parameter("permanent", "Bypass the trash. It requires manage.", bool, is_reserved=False),
+            Parameter(
+                "permanent",
+                "Bypass the trash, and delete the versions too. It requires manage.",
+                bool,
+                is_reserved=False,
+            ),
         ),
     )
     @Operation(
