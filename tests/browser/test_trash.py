@@ -187,13 +187,33 @@ def test_empty_trash(blank, start_daemon):
         sign_in(blank, daemon.origin, key, "trash")
         expect(names(blank)).to_have_text(["renamed", "c", "own", "b", "a"])
         button(blank, "Empty trash").click()
-        expect(dialog(blank)).to_contain_text("5 items will be deleted for good. Other users deleted 2 of them.")
+        expect(dialog(blank)).to_contain_text("3 items will be deleted for good")
+        expect(dialog(blank)).to_contain_text("The trash keeps 2 items that other users deleted.")
         button(dialog(blank), "Delete permanently").click()
         blank.wait_for_selector("text=Deleted 2 items permanently. Took back own")
+        expect(names(blank)).to_have_text(["own", "b", "a"])
+        blank.get_by_label("Select all").check()
+        button(blank.locator(".trash-bar"), "Delete permanently").click()
+        expect(dialog(blank)).to_contain_text("Other users deleted 2 of them.")
+        button(dialog(blank), "Delete permanently").click()
         expect(blank.get_by_role("alert")).to_contain_text("Under firm retention: /firm/b")
         expect(blank.get_by_role("alert")).to_contain_text("No permission: /private/team/a")
         left = [item.entry.path for item in admin.history("/", recursive=True)]
         assert left == ["/firm/b", "/firm/own", "/home/dana/live", "/private/team/a"]
+
+
+def test_an_administrator_empties_only_what_they_deleted(blank, daemon, alice, admin, home):
+    for name in ("hers", "mine"):
+        for content in (b"1", b"2"):
+            alice.put(f"{home}/{name}", content)
+    alice.delete(f"{home}/hers")
+    admin.remove(f"{home}/mine")
+    sign_in(blank, daemon.origin, daemon.keys["carol"], f"trash{home}")
+    button(blank, "Empty trash").click()
+    button(dialog(blank), "Delete permanently").click()
+    expect(names(blank)).to_have_text(["hers"])
+    expect(button(blank, "Empty trash")).to_have_count(0)
+    assert [item.entry.path for item in admin.history(home, recursive=True)] == [f"{home}/hers"] * 2
 
 
 def test_purged_items_are_named(page, daemon, admin):

@@ -146,18 +146,20 @@ export async function restoreAll(items, options) {
 }
 
 /**
- * Delete items permanently. The server makes the user's own uploads private instead, if the user may not delete them.
+ * Delete items permanently, with their versions. The server makes the user's own uploads private if they must stay.
  * A folder comes last, because the paths of the items from inside it depend on it.
  */
 export async function purgeAll(items, options, words = ["delete", "Deleting"]) {
-  const [purged, withdrawn] = [[], []];
+  const [purged, incomplete, withdrawn] = [[], [], []];
   await runAll(outermostFirst(items).reverse(), words, options, async (item) => {
     if (item.stranded) throw new Error("In another member's private folder");
-    const result = await call("DELETE", urlOf(item.path, { version: item.version }, "history"));
-    if (result.purged) purged.push(item);
+    const result = await call("DELETE", urlOf(item.path, { version: item.version, with_versions: true }, "history"));
+    if (result.purged && (result.protected || result.denied)) incomplete.push(item.path);
+    else if (result.purged) purged.push(item);
     else if (result.withdrawn) withdrawn.push(item);
     else throw new Error(result.protected ? "Under firm retention" : "No permission");
   });
+  if (incomplete.length) notifyError(new Error("These items were deleted, but earlier versions remain until they expire, because you may not delete them."), incomplete);
   const parts = [];
   if (purged.length) parts.push(`Deleted ${labelOf(purged)} permanently.`);
   if (withdrawn.length) parts.push(`Took back ${labelOf(withdrawn)}: still in the trash, but now private.`);

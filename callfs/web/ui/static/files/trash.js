@@ -8,7 +8,7 @@ import { Name } from "../common/name.js";
 import { isWithin, parentOf } from "../common/paths.js";
 import { html, useMemo, useState } from "../common/preact.js";
 import { hrefOf } from "../common/router.js";
-import { notifyError } from "../common/toasts.js";
+import { notify, notifyError } from "../common/toasts.js";
 import { Empty, Loaded, Table, Tool } from "../common/widgets.js";
 import { pathMatcher } from "../common/words.js";
 import { authorText } from "./device-names.js";
@@ -166,13 +166,14 @@ function Trash({ me, scope, version }) {
     await restoreAll([...new Set([...chosen, ...inside])], { isPartial, setStatus });
     return true;
   }
-  async function purgeItems(chosen, title, isPartial) {
-    const count = chosen.filter((item) => item.retained_by !== me.user).length;
+  async function purgeItems(chosen, title, isPartial, note) {
+    const others = chosen.filter((item) => !isOwn(item));
     const warning = [
-      `${chosen.length === 1 ? chosen[0].path : labelOf(chosen)} will be deleted for good.`,
-      count > 0 && chosen.length > 1 && `Other users deleted ${numberText(count)} of them.`,
+      `${chosen.length === 1 ? chosen[0].path : labelOf(chosen)} will be deleted for good, with all earlier versions.`,
+      others.length > 0 && (chosen.length > 1 ? `Other users deleted ${numberText(others.length)} of them.` : "Another user deleted it."),
       "This cannot be undone.",
       chosen.some(mayTakeBack) && "Uploads of yours that you may not delete become private instead.",
+      note,
     ];
     if (!(await confirm(title, warning.filter(Boolean).join(" "), "Delete permanently"))) return false;
     await purgeAll(chosen, { isPartial, setStatus });
@@ -186,7 +187,12 @@ function Trash({ me, scope, version }) {
   }
   async function empty() {
     const all = await everything();
-    return !all.length || purgeItems(all, "Empty the trash?");
+    const own = all.filter(isOwn);
+    const others = all.length - own.length;
+    const note = others > 0 && `The trash keeps ${countText(others, "item")} that other users deleted. Select those to delete them.`;
+    if (own.length) return purgeItems(own, "Empty the trash?", false, note);
+    if (note) notify(note);
+    return true;
   }
   async function selectEverything() {
     setWantsAll(true);
@@ -194,6 +200,7 @@ function Trash({ me, scope, version }) {
     return true;
   }
 
+  const isOwn = (item) => item.retained_by === me.user;
   const mayPurge = !version && me.level === "manage";
   const mayTakeBack = (item) => !version && !item.stranded && item.owner === me.user && !isPrivate(item) && (item.firm || !manages(item));
   const row = (item) => html`
@@ -231,7 +238,7 @@ function Trash({ me, scope, version }) {
     <div class="page" id="trash-page">
       <div class="heading">
         <h1>${scope === me.path && !version ? "Trash" : html`<a href="#trash">Trash</a>: <bdi>${scope}</bdi>`}</h1>
-        ${mayPurge && items.length > 0 && html`<button class="danger" aria-disabled=${Boolean(status)} onClick=${action(empty)}>Empty trash</button>`}
+        ${mayPurge && (hasMore || items.some(isOwn)) && html`<button class="danger" aria-disabled=${Boolean(status)} onClick=${action(empty)}>Empty trash</button>`}
       </div>
       ${items.length > 0 && html`
         <input type="search" aria-label="Search the trash" placeholder="Search the trash" value=${text} onInput=${({ target }) => (setText(target.value), loadAll())} />
