@@ -36,7 +36,7 @@ CALLFS, NGINX, MINIO, SEAWEEDFS = "CallFS", "nginx", "MinIO", "SeaweedFS"
 NEW_CONFIGURATION = {"server": {"workers": "auto", "enable_quic": False}, "backend": {"inline_max_size": "auto"}}
 """The settings in which a new configuration differs from that of a test daemon."""
 
-WITHOUT_SCRUB = {"erasure": {"scrub_rate": 1}}
+WITHOUT_SCRUB = {"erasure": {"scrub_rate": "1B"}}
 """The settings that stall the scrubber, whose first pass over a large store would run during a measurement."""
 
 MINIO_KEY = "a secret for the benchmark"

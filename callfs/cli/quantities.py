@@ -13,9 +13,10 @@ from callfs.runtime.quantities import (
 )
 
 
-def _warn(parameter: click.Parameter | None, doubt: str | None) -> None:
-    if doubt is not None and parameter is not None:
-        click.echo(f"Warning: {parameter.opts[0]} {doubt}.", err=True)
+def _refuse(doubt: str | None, param: click.Parameter | None, ctx: click.Context | None) -> None:
+    """Refuse a value that probably lacks or mistakes its unit."""
+    if doubt is not None:
+        raise click.BadParameter(doubt, ctx, param)
 
 
 class Duration(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8.2
@@ -47,7 +48,7 @@ class Duration(click.ParamType):  # type: ignore[type-arg]  # not generic in cli
         seconds = None if self._needs_unit and is_bare_number(text) else seconds_from_text(text)
         if seconds is None or not self._limits[0] <= seconds <= self._limits[1]:
             self.fail(f"{text!r} is not {self._allowed}", param, ctx)
-        _warn(param, doubt_about_duration(text, self._is_long))
+        _refuse(doubt_about_duration(text, self._is_long), param, ctx)
         return int(seconds)
 
 
@@ -76,7 +77,7 @@ class Size(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8
         size = bytes_from_text(text)
         if size is None or (isinstance(self._limit, int) and size >= self._limit):
             self.fail(f"{text!r} is not {self._allowed}", param, ctx)
-        _warn(param, doubt_about_size(text) if self._is_large else None)
+        _refuse(doubt_about_size(text) if self._is_large else None, param, ctx)
         return size
 
 
@@ -99,7 +100,7 @@ class Time(click.ParamType):  # type: ignore[type-arg]  # not generic in click 8
             # A bare number can be a date, such as 20260131.
             if is_bare_number(text) or (age := seconds_from_text(text)) is None:
                 return datetime.fromisoformat(text.upper()).astimezone(UTC)
-            _warn(param, doubt_about_duration(text, self._is_long))
+            _refuse(doubt_about_duration(text, self._is_long), param, ctx)
             return datetime.now(UTC) - timedelta(seconds=age)
         except ValueError, OverflowError:
             self.fail(

@@ -2,14 +2,17 @@
 
 import json
 from collections.abc import Iterator, Mapping
+from operator import attrgetter
 from typing import Any
 
 from callfs.config.scalars import Duration, Size
 from callfs.config.schema import VALUE_TYPES, Config
 from callfs.config.secret import MASK, Secret
 from callfs.config.sources import DEFAULT
-from callfs.config.types import ListOf, Optional, ValueType
+from callfs.config.types import ListOf, Optional
 from callfs.runtime.quantities import text_from_bytes, text_from_seconds
+
+_DEFAULTS = Config()
 
 
 def render_config(config: Config, sources: Mapping[str, str] | None = None) -> str:
@@ -35,7 +38,7 @@ def _lines(config: Config, sources: Mapping[str, str] | None) -> Iterator[str]:
             for entry, content in value.items():
                 yield f"{indent}  {json.dumps(entry)}: {_text(content)}{_comment(f'{key}.{entry}', sources)}"
         else:
-            yield f"{indent}{name}: {_text(_with_units(VALUE_TYPES[key], value))}{_comment(key, sources)}"
+            yield f"{indent}{name}: {_text(_with_units(key, value))}{_comment(key, sources)}"
 
 
 def _comment(key: str, sources: Mapping[str, str] | None) -> str:
@@ -45,13 +48,18 @@ def _comment(key: str, sources: Mapping[str, str] | None) -> str:
     return f"  # {source if source.isprintable() else json.dumps(source)}"
 
 
-def _with_units(kind: ValueType, value: Any) -> Any:
-    """Format durations and sizes with units, as an operator would write them."""
+def _with_units(key: str, value: Any) -> Any:
+    """Format durations and sizes with units, as an operator would write them, and so that they are not refused."""
+    kind, default = VALUE_TYPES[key], attrgetter(key)(_DEFAULTS)
     if isinstance(kind, Optional):
         kind = kind.kind
     if isinstance(kind, Duration) and value is not None:
-        return text_from_seconds(value)
-    return text_from_bytes(value) if isinstance(kind, Size) and isinstance(value, int) else value
+        text = text_from_seconds(value)
+        return f"{value:.0f}s" if kind.doubt(text, default) else text
+    if isinstance(kind, Size) and isinstance(value, int):
+        text = text_from_bytes(value)
+        return f"{text}B" if kind.doubt(text, default) else text
+    return value
 
 
 def _text(value: Any) -> str:
@@ -61,7 +69,7 @@ def _text(value: Any) -> str:
 
 def revealed_value(key: str, value: Any) -> Any:
     """Return the value of a setting as it is written in a file, with secrets in plain text."""
-    plain = _plain(_with_units(VALUE_TYPES[key], value), reveal=True)
+    plain = _plain(_with_units(key, value), reveal=True)
     return [plain] if type(VALUE_TYPES[key]) is ListOf and isinstance(plain, str) else plain
 
 

@@ -30,9 +30,10 @@ class LoadedConfig:
     :param warnings: warnings for the operator. They never contain secrets.
     :param path: the file that was read, if any.
     :param inputs: all files whose content or absence determined the result.
-    :param doubts: warnings about valid values whose unit may be a mistake, or that do not fit this machine. They
-        never make a check fail.
+    :param doubts: warnings about valid values that do not fit this machine. They never make a check fail.
     :param conversions: the notes of :mod:`callfs.migrations.config`. They never make a check fail either.
+    :param unit_mistakes: the ``warnings`` about values that probably lack or mistake their unit. A node refuses to
+        start a new store with them.
     """
 
     config: Config
@@ -42,6 +43,7 @@ class LoadedConfig:
     inputs: tuple[Path, ...] = ()
     doubts: tuple[str, ...] = ()
     conversions: tuple[str, ...] = ()
+    unit_mistakes: tuple[str, ...] = ()
 
     @property
     def all_warnings(self) -> tuple[str, ...]:
@@ -95,14 +97,17 @@ def load(
     config, implied = with_implied(config, sources)
     sources |= implied
     inputs += _required_files(config).values()
-    warnings = (*environment.warnings, *rule_warnings(config, implied))
+    mistakes = tuple(_doubts(values))
+    warnings = (*environment.warnings, *rule_warnings(config, implied), *mistakes)
     budget = divide(config, usable_cores(), usable_memory())
-    doubts = (*_doubts(values), *budget_doubts(config, budget, memory_limit()))
+    doubts = tuple(budget_doubts(config, budget, memory_limit()))
     if config.encryption.key_file is not None:
         with suppress(UnreadableFile):  # only its note matters here, because the keys are loaded and checked later
             read_text(config.encryption.key_file, notes.append)
     notes += conversions
-    return LoadedConfig(config, sources, warnings, path, tuple(inputs), doubts, tuple(dict.fromkeys(notes)))
+    return LoadedConfig(
+        config, sources, warnings, path, tuple(inputs), doubts, tuple(dict.fromkeys(notes)), mistakes
+    )
 
 
 def load_valid_parts(config_path: Path | None, environ: Mapping[str, str], cwd: Path) -> Config:

@@ -226,6 +226,8 @@ class NodeService(Service):
         await deferToThreadPool(self._reactor, node.pools.queries, continue_upgrade, config)
         await self._start_raft()
         await self._retry_until_available(lambda: self._identity_checks.open_store(expected_id))
+        if expected_id is None:
+            await self._retry_until_available(self._refuse_unit_mistakes)
         self._node.locks.start()
         await self._retry_until_available(node.clock_watch.note_last_run)
         await self._retry_until_available(self._identity_checks.verify_data_directory)
@@ -252,6 +254,13 @@ class NodeService(Service):
         if self._is_stopping:
             raise _Interrupted
         await self._become_ready()
+
+    @returns_deferred
+    async def _refuse_unit_mistakes(self) -> None:
+        """Refuse them for a store that no node has used. A used one must survive an upgrade, and gets an alarm."""
+        mistakes, store = self._loaded.unit_mistakes, self._node.store
+        if mistakes and store.was_empty and not await store.instances():
+            raise StartupError(f"a setting probably has the wrong unit. {'. '.join(mistakes)}")
 
     async def _become_ready(self) -> None:
         """

@@ -117,7 +117,7 @@ def test_a_cluster_that_loses_each_node(tmp_path):
     with running_raft_cluster(tmp_path, settings={"server": {"workers": 2}}) as cluster:
         clients = cluster.clients()
         clients[0].stored("/q/a", bytes(400))
-        run(cluster.nodes[1], "callfs policy set /q --quota 1000")
+        run(cluster.nodes[1], "callfs policy set /q --quota 1000B")
         clients[2].stored("/q/b", bytes(400))
         assert clients[1].put("/q/c", bytes(400)).refused(507, "QUOTA_EXCEEDED")
         for number, node in enumerate(cluster.nodes):
@@ -162,7 +162,7 @@ def test_concurrent_uploads_stay_within_the_quota(start_daemon, tmp_path):
 
 def test_every_front_end_protects_the_history(start_daemon):
     node = start_daemon(WITH_HISTORY)
-    run(node, "callfs user set alice --quota 1000")
+    run(node, "callfs user set alice --quota 1000B")
     alice = node.client()
     with Client(node.origin, alice.key) as client:
         client.write("/d/source", bytes(500))

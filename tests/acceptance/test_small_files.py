@@ -103,7 +103,7 @@ def test_auto(start_daemon: StartDaemon, tmp_path: Path) -> None:
         alice.stored(path, content)
     assert alice.put("/pinned", b"p", "erasure=true").status == 201
     assert alice.head("/pinned")["X-CallFS-Backend"] == "erasure"
-    estimate = output("policy", "set", "/d", "--survive", "1", "--shards", "2+1", "--shards-from", "1")
+    estimate = output("policy", "set", "/d", "--survive", "1", "--shards", "2+1", "--shards-from", "1B")
     assert "2 files: 24.0 KiB on disks now, 24.0 KiB afterwards" in estimate
     output("redundancy", "status", "--wait", "30")
     assert [alice.head(path)["X-CallFS-Backend"] for path in contents] == ["inline", "erasure"]

@@ -138,31 +138,49 @@ def convert(line):
 
 
 @pytest.mark.parametrize(
-    ("line", "value", "warning"),
+    ("line", "value"),
     [
-        ("share --for 30", 30, ""),
-        ("share --for 1y", 365 * 86400, ""),
-        ("share --expires 10m", 600, ""),
-        ("key create --expires never", 0, ""),
-        ("cluster token --expires 2w", 14 * 86400, ""),
-        ("healthcheck --timeout 20", 20, ""),
-        ("redundancy status --wait 0", 0, ""),
-        ("find --min-size 500", 500, ""),
-        ("find --min-size 0.3k", 307, ""),
-        ("find --min-size 2Ki", 2048, ""),
-        ("policy set --quota 1.5Gi", 3 << 29, ""),
-        ("find --max-size 2GB", 2 * 10**9, ""),
-        ("policy set --keep 0", 0, ""),
-        ("policy set --keep 360s", 360, ""),
-        ("policy set --keep 6m", 360, "--keep 6m means minutes, not months; write 180d"),
-        ("policy set --quota 10B", 10, ""),
-        ("user add --quota 10", 10, "--quota 10 means bytes"),
+        ("share --for 30", 30),
+        ("share --for 1y", 365 * 86400),
+        ("share --expires 10m", 600),
+        ("key create --expires never", 0),
+        ("cluster token --expires 2w", 14 * 86400),
+        ("healthcheck --timeout 20", 20),
+        ("redundancy status --wait 0", 0),
+        ("find --min-size 500", 500),
+        ("find --min-size 0.3k", 307),
+        ("find --min-size 2Ki", 2048),
+        ("policy set --quota 1.5Gi", 3 << 29),
+        ("find --max-size 2GB", 2 * 10**9),
+        ("policy set --keep 0", 0),
+        ("policy set --keep 360s", 360),
+        ("policy set --quota 10B", 10),
     ],
 )
-def test_quantities_keep_their_meaning(line, value, warning, capsys):
+def test_quantities_keep_their_meaning(line, value, capsys):
     assert convert(line) == value
-    printed = capsys.readouterr().err
-    assert warning in printed if warning else not printed
+    assert not capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("line", "spellings"),
+    [
+        ("policy set --keep 6m", ("180d", "360s")),
+        ("policy set --s3-after 3m", ("90d", "180s")),
+        ("policy set --quota 10", ("10MiB", "10B")),
+        ("policy set --child-quota 500", ("500MiB", "500B")),
+        ("policy set --shards-from 16", ("16MiB", "16B")),
+        ("user add --quota 10", ("10MiB", "10B")),
+        ("key create --expires 12m", ("360d", "720s")),
+        ("find --older 6m", ("180d", "360s")),
+    ],
+)
+def test_a_probable_mistake_is_refused_with_spellings_that_work(line, spellings):
+    with pytest.raises(click.BadParameter) as raised:
+        convert(line)
+    for each in spellings:
+        assert f" {each}" in raised.value.message
+        convert(f"{line.rpartition(' ')[0]} {each}")
 
 
 @pytest.mark.parametrize(

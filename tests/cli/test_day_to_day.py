@@ -1,12 +1,12 @@
 """What an operator types on an ordinary day: users, where bytes are, what is wrong, completion."""
 
-import json
 import re
 import socket
 import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 
 import boto3
@@ -143,20 +143,34 @@ def test_doctor(daemon: Daemon) -> None:
     assert "systemctl start callfs" in said
 
 
-def test_a_doubtful_unit_is_shown_but_fails_no_check(daemon: Daemon) -> None:
-    daemon.write_config({"integrity": {"max_backup_age": 0}})
+def test_a_used_store_starts_with_a_probably_wrong_unit_and_an_alarm(daemon: Daemon) -> None:
+    daemon.write_config({"integrity": {"max_backup_age": "30m"}})
     daemon.restart()
-    verdict = json.loads(command(daemon, "status", "--json").stdout)["verdict"]
-    daemon.write_config({"limits": {"max_retention": "30m"}})
+    mistake = "integrity.max_backup_age: 30m means minutes"
+    assert f"FINDING configuration: {mistake}" in command(daemon, "doctor", status=1).stdout
+    assert f"Warning: {mistake}" in command(daemon, "node", "list").stderr
+    assert mistake in daemon.log_text()
+
+    def severities() -> list[str]:
+        findings = daemon.client("carol").request("GET", "/v1/status").json()["findings"]
+        return [each["severity"] for each in findings if each["code"] == "configuration_warning"]
+
+    assert severities() == ["warning"]
+    daemon.write_config({"integrity": {"max_backup_age": "1800s"}})
     daemon.restart()
-    doubt = "limits.max_retention: 30m means minutes"
-    assert f"NOTE    configuration: {doubt}" in command(daemon, "doctor").stdout
-    assert doubt in command(daemon, "status").stdout
-    status = json.loads(command(daemon, "status", "--json").stdout)
-    assert (status["verdict"], status["needs_action"]) == (verdict, False)
-    assert [each["severity"] for each in status["findings"] if each["code"] == "configuration_doubt"] == ["info"]
-    assert f"Warning: {doubt}" in command(daemon, "node", "list").stderr
-    assert doubt in daemon.log_text()
+    assert severities() == []
+    assert '"1800s"' in command(daemon, "config", "show").stdout
+
+
+def test_a_new_store_refuses_a_probably_wrong_unit(tmp_path: Path) -> None:
+    node = Daemon(tmp_path, {"server": {"min_free_bytes": "20"}})
+    for _ in range(2):  # the first attempt does not make it a used store
+        status, said = node.refuses_to_start()
+        assert status
+        assert "20 means bytes; add a unit as in 20MiB, or write 20B" in said
+    node.write_config({"server": {"min_free_bytes": "20B"}})
+    with closing(node.start()):
+        assert node.client().put("/file", b"content").status == 201
 
 
 def test_doctor_with_a_certificate_of_ones_own(tmp_path: Path) -> None:

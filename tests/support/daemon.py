@@ -11,12 +11,15 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from operator import attrgetter
 from pathlib import Path
 from typing import Any
 
 import yaml
 
 from callfs.cli.tls import self_signed_pair
+from callfs.config.scalars import Size
+from callfs.config.schema import VALUE_TYPES, Config
 from tests.support.forking import Process, begin, child_environment, run
 from tests.support.http import Address, Answer, Client, Trust
 from tests.support.ports import free_port
@@ -36,6 +39,18 @@ WITHOUT_HISTORY = {"CALLFS_METADATA_STORE__INITIAL_KEEP": "0"}
 """Many tests expect a deletion to remove a blob. Only this former setting turns the history off from the start."""
 WITH_HISTORY = {"metadata_store": {"initial_keep": "7d"}}
 """The settings with which a :class:`Daemon` has the default history."""
+
+
+def with_units(settings: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
+    """Return settings whose numbers of bytes and seconds have their unit. A new store refuses some bare ones."""
+    result = dict(settings)
+    for name, value in settings.items():
+        kind = VALUE_TYPES.get(key := f"{prefix}{name}")
+        if kind is None and isinstance(value, Mapping):
+            result[name] = with_units(value, f"{key}.")
+        elif kind and type(value) in (int, float) and kind.doubt(str(value), attrgetter(key)(Config())):
+            result[name] = f"{value}{'B' if isinstance(getattr(kind, 'kind', kind), Size) else 's'}"
+    return result
 
 
 def merged(base: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
@@ -181,7 +196,7 @@ class Daemon:
     def write_config(self, changes: Mapping[str, Any] | None = None) -> None:
         """Write the configuration file, after ``changes`` have been taken into the settings."""
         self.settings = merged(self.settings, changes or {})
-        self.config_path.write_text(yaml.dump(self.settings, Dumper=yaml.CSafeDumper))
+        self.config_path.write_text(yaml.dump(with_units(self.settings), Dumper=yaml.CSafeDumper))
 
     # who speaks to it
 

@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 from callfs.config.addresses import HostPort, is_secure_url, tcp_address
 from callfs.config.schema import Config
 from callfs.offline.offsite.repository import Repository
-from callfs.runtime.quantities import text_from_seconds
+from callfs.runtime.quantities import doubt_about_duration, text_from_seconds
 
 ACME, SELF_SIGNED, FILES, PROXY = "acme", "self-signed", "files", "proxy"
 HTTPS_PORT, PROXIED_PORT, SFTP_PORT, S3_PORT = 443, 8443, 2022, 9000
@@ -110,7 +110,9 @@ def changed_settings(config: Config, answers: Answers) -> dict[str, Any]:
     changed = {key: value for key, value in wanted.items() if value != present[key]}
     if (seconds := answers.protected_seconds) is not None and seconds != config.limits.protect_history_for:
         days, rest = divmod(seconds, 86_400)
-        changed["limits.protect_history_for"] = f"{days:.0f}d" if days and not rest else text_from_seconds(seconds)
+        text = f"{days:.0f}d" if days and not rest else text_from_seconds(seconds)
+        is_ambiguous = doubt_about_duration(text, is_long=True) is not None  # a new store refuses "6m"
+        changed["limits.protect_history_for"] = f"{seconds:.0f}s" if is_ambiguous else text
     if answers.host and answers.certificate != ACME:
         changed |= {
             key: None for key in present if key.startswith("server.acme_") and present[key] != defaults[key]
