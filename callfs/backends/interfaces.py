@@ -385,11 +385,11 @@ class ISidecarBackend(Interface):
 class IVerifyingBackend(Interface):
     """A backend on another node, which verifies the content that it sends."""
 
-    def open_verified(blob_id: str, size: int, sha256: bytes) -> Deferred[tuple[IBlobReader, bool]]:
+    def open_verified(blob_id: str, size: int, sha256: bytes) -> Deferred[IBlobReader]:
         """
         Open a blob whose size and digest are known. Reads of a damaged chunk fail with :class:`BlobDamaged`.
 
-        :return: the reader, and whether it is verified. It is not if the node has no checksums for the blob.
+        :raises BeingVerified: the node is still building the blob's checksums.
         :raises BlobMissing: the blob does not exist.
         :raises callfs.errors.PeerUnavailable: the backend is temporarily unavailable.
         """
@@ -682,6 +682,13 @@ class BlobDamaged(PeerUnavailable):
 
     def __init__(self, message: str = "this copy of the content is damaged") -> None:
         super().__init__(message)
+
+
+class BeingVerified(PeerUnavailable):
+    """A blob has no checksums, and the verification of its whole content has not finished yet."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message, being_verified=True)
 
 
 class BlobArchived(PeerUnavailable):

@@ -112,7 +112,9 @@ def doctor() -> None:
                 await store.check()
                 nodes += await store.instances()
                 checksums += await check_local_checksums(config, store)
-                history += await describe_history(store, reactor, wall_clock())
+                history += await describe_history(
+                    store, reactor, wall_clock(), config.backend.s3_bucket_name is not None
+                )
                 (root,) = await store.get_chain(ROOT)
                 history += check_encryption(config, encryption_of(root))
             except (CallFSError, StartupError) as error:

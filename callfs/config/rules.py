@@ -51,7 +51,6 @@ _USED_WHEN: Mapping[str, tuple[str, Callable[[Config], bool]]] = {
     "raft.": ("metadata_store.type is raft", lambda config: config.raft_metadata),
     "dlm.redis_": ("dlm.type is redis", lambda config: config.dlm.type == "redis"),
     "ha.replica_backend": ("ha.replication_enabled is true", lambda config: config.ha.replication_enabled),
-    "integrity.strict": ("integrity.verify_reads is true", lambda config: config.integrity.verify_reads),
     "erasure.min_file_size": ("erasure.automatic is true", lambda config: config.erasure.automatic),
     "s3.": ("s3.listen_addr is set", lambda config: config.s3.listen_addr is not None),
     "sftp.": ("sftp.listen_addr is set", lambda config: config.sftp.listen_addr is not None),

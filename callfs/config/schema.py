@@ -340,7 +340,6 @@ class IntegrityConfig:
     """The ``integrity`` section: verification of content as it is read, and the age of backups."""
 
     verify_reads: Flag = True
-    strict: Flag = False
     max_backup_age: Annotated[float, Duration(allow_zero=True, is_long=True)] = 48 * 3600.0
 
 

@@ -31,11 +31,10 @@ from callfs.jobs.health.last_backup import LastBackup, has_timer, read_backups, 
 from callfs.jobs.health.machine import check_machine, machine_id
 from callfs.jobs.health.overload import TooManyConnections
 from callfs.jobs.health.planned import is_catching_up
-from callfs.jobs.health.store import check_checksums
 from callfs.jobs.health.stored_backups import read_stored_backups
 from callfs.jobs.notifications.notifier import SenderState
 from callfs.metadata.storage.encryption import encryption_of
-from callfs.model import Instance, LocalPlacement, S3Placement
+from callfs.model import Instance
 from callfs.runtime.deferreds import Mutex, returns_deferred, with_timeout
 from callfs.runtime.http.errors import RequestFailed
 from callfs.runtime.http.response_body import BodyFailed
@@ -160,7 +159,6 @@ class NodeReports:
         """Yield each check with its subject, and the time for which the background assessment reuses its result."""
         config = self.loaded.config
         probe_seconds = _NOTIFYING_PROBE_SECONDS if config.notifications.urls else _PROBE_SECONDS
-        census = partial(check_checksums, config, self._context.metadata)
         yield (
             about(Kind.MACHINE),
             partial(self._run_blocking, _check_machine, self.loaded, self._acme()),
@@ -170,24 +168,10 @@ class NodeReports:
         yield about(Kind.COMPONENTS), self._check_components, probe_seconds
         if self._eviction_policy is not None:
             yield about(Kind.EVICTION_POLICY), partial(check_eviction, self._eviction_policy), probe_seconds
-        # Counting takes seconds, and otherwise cannot find a problem.
-        if config.integrity.strict and self._disk is not None:
-            placement = LocalPlacement(config.instance_discovery.instance_id)
-            yield (
-                about(Kind.LOCAL_CHECKSUM_SCAN),
-                partial(census, placement, self._disk.raw_backend.read_sidecar),
-                _SCAN_SECONDS,
-            )
         if in_background and not self._context.maintenance.is_held:
             return  # the holder's report covers the bucket
         if (bucket := self._bucket) is not None and bucket.gate.is_open:
             yield about(Kind.S3_FOREIGN_FILE_SCAN), partial(self._check_bucket, bucket), _SCAN_SECONDS
-            if config.integrity.strict:
-                yield (
-                    about(Kind.S3_CHECKSUM_SCAN),
-                    partial(census, S3Placement(), bucket.bucket.read_sidecar),
-                    _SCAN_SECONDS,
-                )
 
     async def _run_blocking[T](self, check: Callable[..., T], *arguments: Any) -> T:
         """Run a blocking check. The lock keeps a hung disk from occupying more than one thread."""

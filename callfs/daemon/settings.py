@@ -28,7 +28,6 @@ def engine_settings(config: Config) -> EngineSettings:
         has_metadata_replica=config.raft_metadata,
         has_one_writer=config.raft_metadata or config.metadata_store.type == "sqlite",
         verify_reads=config.integrity.verify_reads,
-        strict_integrity=config.integrity.strict,
     )
 
 

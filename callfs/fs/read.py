@@ -23,6 +23,7 @@ from callfs.storage.content.read import (
     AllCopiesMissing,
     Archived,
     Unreadable,
+    Unverified,
     open_blob,
     report_unreadable,
     require_blob,
@@ -194,6 +195,6 @@ def _raise_unreadable(context: FileContext, inode: Inode, failure: Unreadable) -
     report_unreadable(context, inode.path, require_blob(inode), failure)
     if isinstance(failure, AllCopiesMissing):
         raise ContentLost(f"the content of {inode.path} is lost")
-    if isinstance(failure, Archived):
+    if isinstance(failure, Archived | Unverified):
         raise failure.error
     raise PeerUnavailable(f"the content of {inode.path} is temporarily unavailable")

@@ -62,6 +62,10 @@ REMOVED = {
         "'callfs grant' or 'callfs user add --unrestricted'",
         is_always_on=True,
     ),
+    "integrity.strict": Removed(
+        "has no effect, because a file without checksums is always verified before any of it is sent; remove it",
+        is_always_on=True,
+    ),
     "erasure.shard_path": Removed("has no effect, because shards are stored alongside the other blobs; remove it"),
 }
 """The settings that a file or the environment may still have. The conversions see them before they are dropped."""

@@ -13,6 +13,9 @@ from typing import BinaryIO, NamedTuple
 from callfs.backends.crc_hasher import hasher_for
 from callfs.backends.labels import ShardLabel
 from callfs.backends.localfs.labels import read_label, write_label, write_shard_label
+from callfs.backends.localfs.layout import BlobLayout
+from callfs.backends.localfs.sidecar_files import delete_sidecar, write_sidecar
+from callfs.backends.sidecars import CHUNK_BYTES, ChunkHasher
 from callfs.encryption.files import blob_writer, digest_name, key_of, name_in, open_blob_file
 from callfs.encryption.keys import Keyring
 from callfs.encryption.messages import plaintext_size
@@ -55,6 +58,7 @@ class BlobTree:
     :param key: the number of the key with which a backup encrypts the blobs that have none, or 0.
     :param owner: the user and group IDs that root gives to added blobs, instead of those of their sources.
     :ivar may_link: whether :meth:`add_verified` may share a file with its source.
+    :ivar layout: the data directory that the tree is part of, if each verified blob also gets its sidecar there.
     """
 
     def __init__(
@@ -64,6 +68,7 @@ class BlobTree:
         self.keys = keys or Keyring()
         self.key = key
         self.may_link = True
+        self.layout: BlobLayout | None = None
         self._owner = owner
         self._created: set[str] = set()
 
@@ -118,12 +123,34 @@ class BlobTree:
         stored = encrypted_size(size) if self.key or key_of(blob_id) else size
         return status.st_size == stored and stat.S_ISREG(status.st_mode)
 
-    def is_intact(self, blob: BlobRef | Digest, path: Path | str | None = None) -> bool:
-        """Return whether a blob's file, or the one at ``path``, is readable and has the blob's content."""
+    def is_intact(
+        self, blob: BlobRef | Digest, path: Path | str | None = None, chunks: ChunkHasher | None = None
+    ) -> bool:
+        """
+        Return whether a blob's file, or the one at ``path``, is readable and has the blob's content.
+
+        :param chunks: a hasher that also receives the content.
+        """
         like = blob.sha256 or bytes.fromhex(blob.id[1:])  # an encrypted name keeps the nonce of a CRC digest
-        if (found := _sha256(path or self.location(blob.id), self.keys, like)) is None or blob.sha256:
+        if (found := _sha256(path or self.location(blob.id), self.keys, like, chunks)) is None or blob.sha256:
             return found == blob.sha256
         return digest_name(self.keys.key(key_of(blob.id)), found) == blob.id
+
+    def confirm(self, blob: BlobRef) -> bool:
+        """Return whether a blob is intact, and if so give it its sidecar."""
+        if is_intact := self.is_intact(blob, None, chunks := self.sidecar_hasher(blob.id)):
+            self.store_sidecar(blob.id, blob.sha256, chunks)
+        return is_intact
+
+    def sidecar_hasher(self, blob_id: str) -> ChunkHasher | None:
+        """Return a hasher for a blob's sidecar, unless it gets none. An encrypted blob verifies itself."""
+        return None if self.layout is None or key_of(self.name_of(blob_id)) else ChunkHasher()
+
+    def store_sidecar(self, blob_id: str, sha256: bytes, chunks: ChunkHasher | None) -> None:
+        """Store the sidecar of a blob that has its name, given the hasher that has received its content."""
+        if self.layout is not None and chunks is not None and chunks.size > CHUNK_BYTES:
+            delete_sidecar(self.layout, blob_id)  # root must not write through a link that has this name
+            write_sidecar(self.layout, blob_id, chunks.sidecar(sha256))
 
     def describe_loss(self, blob_id: str) -> str:
         """Describe a blob that is not intact, including the location of any damaged content."""
@@ -146,8 +173,9 @@ class BlobTree:
         """
         for source in sources:
             if temporary := self._stage(blob.id, source):
-                if self.is_intact(blob, temporary):
+                if self.is_intact(blob, temporary, chunks := self.sidecar_hasher(blob.id)):
                     temporary.rename(self.path(blob.id))
+                    self.store_sidecar(blob.id, blob.sha256, chunks)
                     return source
                 temporary.unlink()
         return None
@@ -182,10 +210,11 @@ class BlobTree:
 
     def adopt(self, blob: BlobRef | Digest, source: Path | str) -> bool:
         """Move a file on the same disk here if it has the content of a blob, and return whether it has."""
-        if not self.is_intact(blob, source):
+        if not self.is_intact(blob, source, chunks := self.sidecar_hasher(blob.id)):
             return False
         self._make_directory(blob.id)
         os.rename(source, self.location(blob.id))
+        self.store_sidecar(blob.id, blob.sha256, chunks)
         return True
 
     def move_from(self, other: BlobTree, blob_id: str) -> bool:
@@ -271,22 +300,25 @@ class BlobTree:
             self._created.add(shard)
 
 
-def hash_blob_file(path: Path | str, keys: Keyring, like: bytes = b"") -> bytes:
+def hash_blob_file(path: Path | str, keys: Keyring, like: bytes = b"", chunks: ChunkHasher | None = None) -> bytes:
     """
     Return the digest of the plaintext in a blob's file, or raise ``OSError``.
 
     :param like: the digest with which the result will be compared. The default is a SHA-256.
+    :param chunks: a hasher that also receives the plaintext.
     """
     hasher = hasher_for(like)
     for chunk in _chunks(path, keys):
         hasher.update(chunk)
+        if chunks is not None:
+            chunks.update(chunk)
     return hasher.digest()
 
 
-def _sha256(path: Path | str, keys: Keyring, like: bytes = b"") -> bytes | None:
+def _sha256(path: Path | str, keys: Keyring, like: bytes = b"", chunks: ChunkHasher | None = None) -> bytes | None:
     """Return the digest of a regular file, or ``None`` if there is none, or it cannot be read or decrypted."""
     try:
-        return hash_blob_file(path, keys, like) if stat.S_ISREG(os.lstat(path).st_mode) else None
+        return hash_blob_file(path, keys, like, chunks) if stat.S_ISREG(os.lstat(path).st_mode) else None
     except OSError:
         return None
 

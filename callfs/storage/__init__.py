@@ -13,6 +13,7 @@ This package works on blobs and inodes that its caller has already looked up, an
 - ``stalls``: gives up on a node that freezes during a write
 - ``reopening``: decides whether a paused read may close its object or shards
 - ``upload_slots``: limits the erasure-coded uploads to S3
+- ``sidecar_builds``: verifies a blob without checksums before it is read
 - ``marks``: records which copies and shards are damaged
 - ``discard``: disposes of blobs that will never be published
 - ``tree_walk``: traverses trees of any depth

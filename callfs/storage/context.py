@@ -27,6 +27,7 @@ from callfs.storage.alarms import Alarms
 from callfs.storage.placement.cluster import Cluster
 from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND, backend_of
 from callfs.storage.settings import EngineSettings
+from callfs.storage.sidecar_builds import SidecarBuilds
 from callfs.storage.upload_slots import Slots
 from callfs.telemetry.metrics import Metrics
 
@@ -141,6 +142,7 @@ class StorageContext:
     :param jobs: the runner for erasure encoding and decoding.
     :param memory: this process's memory for transfers.
     :param damage_reports: the copies and shards that readers have recently found damaged.
+    :param sidecar_builds: the blobs without checksums that are being verified for readers.
     :param s3_upload_slots: the limit on erasure-coded uploads to S3.
     :param on_replication_queued: called when a command may have given the reconciler work.
     :param has_disk: a function that returns whether the data directory is still the one that the node started with.
@@ -173,6 +175,7 @@ class StorageContext:
     background: BackgroundTasks = field(default_factory=BackgroundTasks)
     jobs: JobRunner = field(default_factory=SynchronousRunner)
     damage_reports: DamageReports = field(default_factory=DamageReports)
+    sidecar_builds: SidecarBuilds = field(default_factory=SidecarBuilds)
     on_replication_queued: Callable[[], None] = do_nothing
     cache: ClusterCache = field(default_factory=ClusterCache)
     alarms: Alarms = field(default_factory=Alarms)

@@ -231,8 +231,6 @@ class Kind(StrEnum):
     COMPONENTS = "components", "metadata store and backends"
     BACKUP_RECORDS = "backup_records", "backups"
     EVICTION_POLICY = "eviction_policy", "eviction policy"
-    LOCAL_CHECKSUM_SCAN = "local_checksum_scan", "checksums"
-    S3_CHECKSUM_SCAN = "s3_checksum_scan", "checksums in S3"
     S3_FOREIGN_FILE_SCAN = "s3_foreign_file_scan", "foreign files in S3"
 
 

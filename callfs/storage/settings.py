@@ -59,7 +59,6 @@ class EngineSettings:
     :param has_one_writer: whether the metadata store applies commands serially, as SQLite and Raft do. In the other
         stores, concurrent commands for one path conflict, which a lock avoids.
     :param verify_reads: ``integrity.verify_reads``, whether content is verified as it is read.
-    :param strict_integrity: ``integrity.strict``, whether ranges that cannot be verified are refused.
     """
 
     instance_id: str
@@ -73,7 +72,6 @@ class EngineSettings:
     has_metadata_replica: bool = False
     has_one_writer: bool = False
     verify_reads: bool = True
-    strict_integrity: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -248,8 +248,6 @@ erasure:
 integrity:
   # Verify content against its checksums as it is read
   #verify_reads: true
-  # Return 503 for ranges of large files that have no checksums yet
-  #strict: false
   # callfs status raises an alarm if the last verified backup is older; 0 turns that off
   #max_backup_age: 48h
 

@@ -14,7 +14,7 @@ from tests.support.daemon import WITH_HISTORY, callfs
 from tests.support.damage import flip, sidecar_path
 from tests.support.waiting import eventually
 
-SETTINGS = {"integrity": {"strict": True, "max_backup_age": 0}}
+SETTINGS = {"integrity": {"max_backup_age": 0}}
 
 
 @pytest.fixture
@@ -55,14 +55,13 @@ def test_the_configuration(start_daemon):
         node.restart()
 
 
-@follows_advice("callfs.jobs.health.store", "run callfs redundancy scrub")
 def test_missing_checksums_of_an_old_version(node):
     eventually(lambda: "scrub_finished" in node.log_text(), what="the first pass, which would add them too")
     node.client().stored("/file", content := os.urandom(600_000))
     node.client().put("/file", b"newer")
-    sidecar_path(node.blob_of(content)).unlink()
-    with following(node, "run callfs redundancy scrub"):
-        run(node, "redundancy", "scrub")
+    (sidecar := sidecar_path(node.blob_of(content))).unlink()
+    run(node, "redundancy", "scrub")
+    eventually(sidecar.exists)
 
 
 @follows_advice("callfs.cli.node_status", "systemctl start callfs", "check its log")

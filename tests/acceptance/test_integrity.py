@@ -133,7 +133,7 @@ def test_inline_content(start_daemon: StartDaemon) -> None:
 
 
 def test_doctor_counts_blobs_without_checksums(start_daemon: StartDaemon) -> None:
-    daemon = start_daemon({"integrity": {"strict": True}})
+    daemon = start_daemon()
     wait_for_jobs(daemon, "scrub")  # its first pass would add the checksums again
     client, content = daemon.client(), os.urandom(SIZE)
     for path, data in (("/old", content), ("/new", content[1:]), ("/small", b"small")):
@@ -144,6 +144,24 @@ def test_doctor_counts_blobs_without_checksums(start_daemon: StartDaemon) -> Non
     )
     assert client.get("/old", headers={"Range": "bytes=1-2"}).body == content[1:3]
     assert "without checksums" not in callfs("doctor", "-c", str(daemon.config_path)).stdout
+
+
+@pytest.mark.parametrize("selected", ["0-", "0-99"])
+def test_a_large_file_without_checksums(start_daemon: StartDaemon, selected: str) -> None:
+    """The setting of 0.7.0 that allowed unverified ranges no longer has an effect."""
+    daemon = start_daemon({"integrity": {"strict": False}})
+    wait_for_jobs(daemon, "scrub")
+    client, content = daemon.client(), os.urandom(1 << 20) * 70
+    client.stored("/video", content)
+    sidecar_path(blob := daemon.blob_of(content)).unlink()
+    flip(blob, 50)
+
+    def code() -> str:
+        answer = client.get("/video", headers={"Range": f"bytes={selected}"})
+        assert answer.status == 503
+        return answer.json()["code"]
+
+    eventually(lambda: code() == "CONTENT_LOST", within_seconds=60)
 
 
 @pytest.mark.redis

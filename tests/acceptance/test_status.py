@@ -23,12 +23,11 @@ from tests.cli.test_fsck_bucket import Bucket
 from tests.support.advice import follows_advice
 from tests.support.cluster import instance_of, running_cluster
 from tests.support.daemon import callfs
-from tests.support.damage import flip, sidecar_path
+from tests.support.damage import flip
 from tests.support.limited_daemon import limited
 from tests.support.raftcluster import running_raft_cluster
 from tests.support.route_table import described_routes
 from tests.support.s3 import end_shared_servers
-from tests.support.startup import wait_for_jobs
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.timeout(180)
@@ -135,25 +134,12 @@ def test_a_corrupt_shard(start_daemon):
     assert "corruption" not in alarms(node)
 
 
-def test_missing_checksums(start_daemon):
-    node, content = start_daemon({"integrity": {"strict": True}}), os.urandom(600_000)
-    wait_for_jobs(node, "scrub")  # its first pass would add the checksums again
-    node.client().stored("/old", content)
-    wait_for(node, "no_redundancy")
-    sidecar_path(node.blob_of(content)).unlink()
-    assert (
-        finding(get(node, "/v1/status")["findings"], "checksums_missing", "local_checksums")["severity"]
-        == "warning"
-    )
-
-
 @pytest.mark.moto
-@follows_advice("callfs.jobs.health.store", "download each file")
 def test_a_bucket(start_daemon, request):
     request.addfinalizer(end_shared_servers)
     bucket = Bucket("mine/")
-    node = start_daemon({**bucket.settings(), "integrity": {"strict": True}})
-    node.client().stored("/file", os.urandom(600_000))
+    node = start_daemon(bucket.settings())
+    node.client().stored("/file", content := os.urandom(600_000))
     bucket.put("mine/holiday.jpg", b"foreign")
     findings = wait_for(node, "no_redundancy")
     assert finding(findings, "foreign_files")["severity"] == "warning"
@@ -163,9 +149,16 @@ def test_a_bucket(start_daemon, request):
     objects = s3.list_objects_v2(Bucket=name, Prefix="mine/")["Contents"]
     (sidecar,) = (each["Key"] for each in objects if "sums" in each["Key"])
     s3.delete_object(Bucket=name, Key=sidecar)
-    assert "download each file" in str(get(node, "/v1/status"))
-    node.client().content("/file")
-    eventually(lambda: "download each file" not in str(get(node, "/v1/status")))
+    assert node.client().get("/file", headers={"Range": "bytes=1-2"}).body == content[1:3]
+    s3.head_object(Bucket=name, Key=sidecar)
+
+    node.client().put("/local", bytes(1 << 20), headers={"X-CallFS-Backend": "localfs"})
+    assert {node.client().delete(path).status for path in ("/file", "/local")} == {204}
+
+    def history():
+        return finding(get(node, "/v1/status")["findings"], "history_size")["text"]
+
+    eventually(lambda: history() == "1.6 MiB in 2 files, 0 B firm, 585.9 KiB in S3", what=history())
 
 
 @follows_advice("callfs.jobs.redundancy.status", "mount the disk")

@@ -17,7 +17,6 @@ from callfs.errors import (
     NotADirectory,
     NotAFile,
     PayloadTooLarge,
-    PeerUnavailable,
     PermissionDenied,
     PreconditionFailed,
     RateLimited,
@@ -33,7 +32,6 @@ from callfs.metadata import user_attributes
 from callfs.metadata.commands import AttributeChanges
 from callfs.model import Level
 from callfs.runtime.requesters import Client
-from callfs.storage.content import verified
 from tests import tiers
 from tests.support.engine import ADMIN, ALICE, BOB, SteppedBackend, SteppedReader, started
 from tests.support.handles import EDIT, LARGE, MAX_SIZE, NEW, HandlesCase
@@ -351,19 +349,19 @@ class TestHandles(HandlesCase):
 
     async def test_damage_that_only_the_digest_reveals(self):
         """Neither a download nor an append succeeds for content that has no checksums."""
-        self.patch(verified, "MAX_BUILD_ON_READ_BYTES", 0)
         self.patch(SteppedBackend, "read_sidecar", lambda *_: succeed(None))
         self.patch(SteppedReader, "read", damaging(SteppedReader.read))
         for path in ("/read", "/appended"):
             await self.put(path, LARGE)
-        reader = await self.table.open("/read", OpenMode.READ)
-        await reader.read(0, MEMORY_BYTES)
-        with pytest.raises((ContentLost, PeerUnavailable)):
-            await reader.read(MEMORY_BYTES, len(LARGE))
-        appender = await self.table.open("/appended", OpenMode.WRITE | OpenMode.APPEND)
-        await appender.write(0, b"end")
-        with pytest.raises((ContentLost, PeerUnavailable)):
+        with pytest.raises(ContentLost):
+            await (await self.table.open("/read", OpenMode.READ)).read(0, 1)
+
+        async def append():
+            appender = await self.table.open("/appended", OpenMode.WRITE | OpenMode.APPEND)
+            await appender.write(0, b"end")
             await self.table.close(appender)
+
+        await self.refused(ContentLost, append())
 
     async def test_open_files_are_limited_per_user(self):
         self.patch(table, "MAX_FILES_PER_USER", 1)

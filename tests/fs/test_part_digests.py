@@ -16,7 +16,6 @@ from callfs.metadata.buckets.multipart import UploadState
 from callfs.metadata.system_attributes import ETAG
 from callfs.model import NO_PRECONDITIONS
 from callfs.runtime.periodic_job import PeriodicJob
-from callfs.storage.content import verified
 from callfs.storage.content.healing import heal
 from callfs.storage.display import ExportedPaths
 from callfs.storage.marks import mark
@@ -102,10 +101,6 @@ class TestParts(NodesCase):
         await self.refused(BadRequest, self.complete(damaged))
         await self.completes_as(OTHER, intact)
 
-    async def test_the_metadata_verifies_a_large_part_while_it_is_joined(self):
-        self.patch(verified, "MAX_BUILD_ON_READ_BYTES", 0)
-        await self.test_the_metadata_verifies_a_part_without_a_sidecar()
-
     async def test_only_damaged_copies_are_marked_and_repaired(self):
         await self.set_policy(survive=1)
         with counting_sha256() as count:
@@ -130,7 +125,6 @@ class TestParts(NodesCase):
         await self.completes_as(with_fixed_crc(DATA), listed)
 
     async def test_a_file_with_a_crc_digest_is_verified_when_it_is_copied(self):
-        self.patch(verified, "MAX_BUILD_ON_READ_BYTES", 0)
         session = self.filesystem.session(ALICE)
         with mock.patch.object(Publisher, "needs_sha256", False):
             source = (await session.write("/source", *as_write(chunks(DATA), LIMIT))).inode

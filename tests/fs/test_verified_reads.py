@@ -8,17 +8,18 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 import msgspec
+from twisted.internet.defer import succeed
 from twisted.logger import capturedLogs
 
-from callfs.backends.interfaces import IBlobReader
+from callfs.backends.interfaces import BeingVerified, IBlobReader
 from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import ContentLost, PeerUnavailable
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import BlobRef, S3Placement
 from callfs.runtime.threads import SynchronousRunner
-from callfs.storage.content import verified
+from callfs.storage import sidecar_builds
 from callfs.storage.content.copy_blob import copy_blob
-from callfs.storage.content.read import AllCopiesMissing, open_blob
+from callfs.storage.content.read import AllCopiesMissing, Unreadable, Unverified, open_blob
 from callfs.storage.content.verified import verify_blob
 from tests.backends.support import make_local, new_folder
 from tests.contract.backends import content, put
@@ -174,95 +175,146 @@ class TestHedging(CopiesCase):
 
 
 class TestWithoutSidecar(CopiesCase):
-    async def store_old(self, count: int = 1, is_large: bool = True) -> list[Path]:
-        """Store copies as earlier versions did."""
-        if is_large:
-            self.patch(verified, "MAX_BUILD_ON_READ_BYTES", CHUNK_BYTES)
+    async def store_old(self, count: int = 1) -> list[Path]:
+        """Store copies without sidecars. All readers then share one context, as in a process."""
         paths = await self.store_copies(count=count)
         for path in paths:
             sidecar_path(path).unlink()
+        self.shared = self.context_for()
+        self.context_for = lambda: self.shared
         return paths
 
+    def forbid_sidecars(self) -> None:
+        self.patch(SteppedBackend, "write_sidecar", lambda *_: succeed(None))
+
     async def test_built_once_before_the_first_byte(self) -> None:
-        (path,) = await self.store_old(is_large=False)
+        (path,) = await self.store_old()
         for opening in [started(self.open()) for _ in range(3)]:
             await opening
         assert sidecar_path(path).exists()
         assert self.places[0].steps.passed["read"] == 2
-
-    async def test_not_built_from_damaged_content(self) -> None:
-        (path,) = await self.store_old(is_large=False)
-        flip(path, len(DATA) - 1)
-        await self.refused(AllCopiesMissing, self.open())
-        assert not sidecar_path(path).exists()
-
-    async def test_full_download_adds_it(self) -> None:
-        (path,) = await self.store_old()
         assert await self.download() == DATA
-        await settled(sidecar_path(path).exists)
 
-    async def test_full_download_withholds_its_end(self) -> None:
+    async def test_damage_anywhere_refuses_every_byte_and_is_found_once(self) -> None:
+        (path,) = await self.store_old()
+        flip(path, len(DATA) - 1)
+        for _ in range(3):
+            await self.refused(AllCopiesMissing, self.open())
+        assert (sidecar_path(path).exists(), self.places[0].steps.passed["read"]) == (False, 2)
+
+    async def test_a_blob_that_was_put_right_is_examined_again(self) -> None:
         (path,) = await self.store_old()
         flip(path, 0)
-        await self.refused(ContentLost, self.download())
-        assert len(self.received) < len(DATA)
-        assert not sidecar_path(path).exists()
+        await self.refused(AllCopiesMissing, self.open())
+        path.write_bytes(DATA)
+        await self.advance(3601)
+        assert await self.download() == DATA
 
-    async def test_full_download_does_not_end_from_another_copy(self) -> None:
-        first, _ = await self.store_old(count=2)
+    async def test_the_bucket_is_verified_too(self) -> None:
+        first, second = await self.store_old(count=2)
         flip(first, 0)
-        await self.refused(PeerUnavailable, self.download())
+        assert await self.download() == DATA
+        assert sidecar_path(second).exists()
 
-    async def test_full_download_does_not_use_sendfile(self) -> None:
-        await self.store_old()
-        reader = await self.open()
-        await reader.prepare(0, len(DATA))
-        assert reader.fileno() is None
+    async def test_damage_in_the_bucket(self) -> None:
+        first, second = await self.store_old(count=2)
+        first.unlink()
+        flip(second, len(DATA) - 1)
+        await self.refused(AllCopiesMissing, self.open())
 
-    async def test_download_that_continues_from_such_a_copy(self) -> None:
-        """The data that the caller obtained through zero-copy I/O is hashed afterwards."""
+    async def test_a_long_wait_ends_with_its_reason_and_the_build_continues(self) -> None:
         (path,) = await self.store_old()
-        flip(path, len(DATA) - 1)
+        self.places[0].steps.hold("read")
+        opening = started(self.open())
+        await self.advance(5)
+        error = await self.refused(Unverified, opening)
+        assert "0% done" in error.reason
+        self.places[0].steps.release("read")
+        await settled(sidecar_path(path).exists)
+        await self.open()
+        assert self.places[0].steps.passed["read"] == 2
+
+    async def test_a_repair_waits_as_long_as_it_takes(self):
+        await self.store_old()
+        self.places[0].steps.hold("read")
+        copying = started(copy_blob(self.shared, "/f", self.blob, self.on(NODE)))
+        for _ in range(10):
+            await self.advance(5)
+        self.places[0].steps.release("read")
+        assert (await copying).blob.sha256 == self.blob.sha256
+
+    async def test_a_failed_read_is_not_damage(self) -> None:
+        await self.store_old()
+        self.places[0].steps.fail("read", PeerUnavailable("the disk is busy"))
+        assert not isinstance(await self.refused(Unreadable, self.open()), AllCopiesMissing)
+        assert await self.download() == DATA
+
+    async def test_checksums_that_cannot_be_stored_are_kept_in_memory(self) -> None:
+        (path,) = await self.store_old()
+        self.forbid_sidecars()
+        await self.open()
+        flip(path, CHUNK_BYTES)
         reader = await self.open()
-        await reader.prepare(0, len(DATA))
-        await self.refused(ContentLost, reader.read(3 * CHUNK_BYTES, len(DATA)))
+        assert self.places[0].steps.passed["read"] == 2
+        await self.refused(ContentLost, reader.read(CHUNK_BYTES, 1))
+
+    async def test_that_memory_is_limited(self) -> None:
+        await self.store_old(count=2)
+        self.forbid_sidecars()
+        self.patch(sidecar_builds, "_MAX_RESULT_BYTES", 1)
+        for copy in (self.copies[0], self.copies[0], self.copies[1], self.copies[0]):
+            (await open_blob(self.shared, "/f", copy)).close()
+        assert self.places[0].steps.passed["read"] == 4
+
+    async def test_few_blobs_are_read_at_once(self) -> None:
+        blobs = []
+        for _ in range(5):
+            sidecar_path((await self.store_copies(count=1))[0]).unlink()
+            blobs.append(self.blob)
+        context, steps = self.context_for(), self.places[0].steps
+        self.patch(SteppedBackend, "read_sidecar", lambda *_: succeed(None))
+        steps.hold("read")
+        openings = [started(open_blob(context, "/f", blob)) for blob in blobs]
+        await settled(lambda: steps.passed["open"] >= 5 + 2)
+        await self.advance(1)
+        assert steps.passed["open"] == 5 + 2
+        steps.release("read")
+        for opening in openings:
+            (await opening).close()
 
     async def test_sidecar_of_another_copy_is_used(self) -> None:
-        for path in await self.store_copies():
-            flip(path, CHUNK_BYTES)
-        sidecar_path(path).unlink()
-        await self.refused(ContentLost, (await self.open()).read(CHUNK_BYTES, 10))
+        first, second = await self.store_copies()
+        sidecar_path(second).unlink()
+        for path, chunk in ((first, 1), (first, 2), (second, 2)):
+            flip(path, chunk * CHUNK_BYTES)
+        reader = await self.open()
+        assert await reader.read(CHUNK_BYTES, 10) == DATA[CHUNK_BYTES:][:10]
+        await self.refused(ContentLost, reader.read(2 * CHUNK_BYTES, 10))
 
-    async def test_range_is_refused_only_if_strict(self) -> None:
-        await self.store_old()
-        assert await (await self.open()).read(5, 5) == DATA[5:10]
-        await self.refused(PeerUnavailable, (await self.open(strict_integrity=True)).read(0, 5))
-        assert await self.download(strict_integrity=True) == DATA
-
-    async def test_strict_does_not_block_a_repair(self):
-        await self.store_old()
-        context = self.context_for(strict_integrity=True)
-        copied = await copy_blob(context, "/f", self.blob, self.on(NODE))
-        assert copied.blob.sha256 == self.blob.sha256
-
-    async def test_cached_ranges_that_add_up_to_a_bad_file_do_not_mark_the_bucket(self):
-        """The second backend stands for the cache here."""
-        _, cached = await self.store_old(count=2)
+    async def test_the_read_cache_is_no_source_of_checksums(self):
+        """The first backend stands for the cache here, and has a bad response under the object's ID."""
+        _, stored = await self.store_old(count=2)
+        cached = blob_path(self.roots[0], self.copies[1].id)
+        cached.parent.mkdir(exist_ok=True)
+        cached.write_bytes(DATA)
         flip(cached, 0)
-        cache = SimpleNamespace(blobs=self.places[1], stored=Mock())
-        context = replace(self.context_for(), read_cache=cache).through_cache
-        reader = await open_blob(context, "/f", self.copies[1], ())
+        cache = SimpleNamespace(blobs=self.places[0], stored=Mock())
+        reader = await open_blob(replace(self.shared, read_cache=cache).through_cache, "/f", self.copies[1])
         self.addCleanup(reader.close)
-        await reader.read(0, CHUNK_BYTES)
         with capturedLogs() as events:
-            error = await self.refused(PeerUnavailable, reader.read(CHUNK_BYTES, len(DATA)))
-        assert (type(error), events) == (PeerUnavailable, [])
-        cache.stored.discard.assert_called_once_with([self.copies[1].id])
+            assert await reader.read(0, len(DATA)) == DATA
+        assert (events, sidecar_path(stored).exists()) == ([], True)
 
-    async def test_marked_copy_serves_no_range(self) -> None:
-        """Otherwise a client could resume an aborted download and complete the damaged file."""
-        await self.store_old()
-        await self.refused(ContentLost, (await self.open(self.blob.ids())).read(len(DATA) - 5, 5))
+    async def test_a_client_is_told_why_it_must_retry(self) -> None:
+        await self.put_at(NODE, "/file", DATA)
+        self.patch(SteppedBackend, "read_sidecar", lambda *_: succeed(None))
+        self.backend.steps.hold("read")
+        reading = started(self.read_at(NODE, "/file"))
+        await self.advance(5)
+        error = await self.refused(BeingVerified, reading)
+        assert ("is being verified" in error.message, error.details) == (True, {"being_verified": True})
+        self.backend.steps.release("read")
+        assert await self.read_at(NODE, "/file") == DATA
 
 
 class TestVerifyBlob(CopiesCase):

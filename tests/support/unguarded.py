@@ -6,6 +6,7 @@ The product has no such defaults, so that it cannot lose a guard by omitting an 
 
 from functools import partial
 
+from twisted.internet import reactor
 from twisted.internet.defer import succeed
 from twisted.internet.task import Clock
 
@@ -28,8 +29,10 @@ from callfs.metadata.raft.state_machine import MetadataState
 from callfs.model import MAX_LINK_SECONDS
 from callfs.runtime.fair_queue import Queues
 from callfs.runtime.periodic_job import LeaseState
+from callfs.runtime.threads import SynchronousRunner
 from callfs.storage.alarms import Alarms
 from callfs.storage.context import QuotaSettings, StorageContext, disk_is_present, never_rewound
+from callfs.storage.sidecar_builds import SidecarBuilds, stored_checksums
 from callfs.storage.upload_slots import LocalSlots
 from callfs.web.internal.blobs import InternalBlobResource
 from tests.support.memory import transfer_memory
@@ -99,7 +102,18 @@ def authenticator(keys, now=lambda: 0, seconds=lambda: 0.0, **parts):
     return Authenticator(keys, now, seconds=seconds, **guards | parts)
 
 
-blob_resource = partial(InternalBlobResource, is_fenced=lambda backend, blob_id: succeed(False))
+def blob_resource(backend, instance_id, wait_seconds=5.0):
+    builds = SidecarBuilds()
+
+    async def checksums_of(backend, blob):
+        stored = await stored_checksums(backend, blob)
+        return stored or await builds.build(backend, blob, SynchronousRunner(), reactor, wait_seconds)
+
+    return InternalBlobResource(
+        backend, instance_id, checksums_of=checksums_of, is_fenced=lambda backend, blob_id: succeed(False)
+    )
+
+
 early_purge = partial(
     EarlyPurge,
     shrink_read_cache=lambda size: succeed(False),

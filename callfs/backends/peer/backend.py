@@ -118,16 +118,18 @@ class PeerBackend:
         return succeed(None) if _ID.fullmatch(blob_id) is None else self._small_reads.read(blob_id, size)
 
     @returns_deferred
-    async def open_verified(self, blob_id: str, size: int, sha256: bytes) -> tuple[IBlobReader, bool]:
+    async def open_verified(self, blob_id: str, size: int, sha256: bytes) -> IBlobReader:
         """See :meth:`IVerifyingBackend.open_verified`."""
         path, expected = _checked_path(blob_id), f"{size} {sha256.hex()}"
         try:
             response = await self._request("open", "GET", blob_id, {VERIFY_HEADER: expected})
         except BlobDamaged:
             # The chunks after the first may be intact.
-            return PeerReader(self._peer, path, size, None, expected), True
-        is_verified = header(response, VERIFIED_HEADER) is not None
-        return self._reader(path, response, expected if is_verified else None), is_verified
+            return PeerReader(self._peer, path, size, None, expected)
+        if header(response, VERIFIED_HEADER) is None:
+            self._peer.discard_body(response)
+            raise self._peer.report_bad_response("it does not verify the blob")
+        return self._reader(path, response, expected)
 
     def _reader(self, path: str, response: IResponse, verify: str | None = None) -> PeerReader:
         size = response.length

@@ -9,7 +9,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger, LogLevel
 from twisted.web.iweb import IResponse
 
-from callfs.backends.interfaces import BlobDamaged, BlobMissing
+from callfs.backends.interfaces import BeingVerified, BlobDamaged, BlobMissing
 from callfs.backends.peer.circuit_breaker import BreakerState, CircuitBreaker
 from callfs.backends.peer.client import PeerClient, Recipient
 from callfs.backends.peer.metrics import PeerMetrics
@@ -131,6 +131,7 @@ class PeerSession:
         :raises PeerUnavailable: the request timed out or failed, or the response is invalid.
         :raises BlobMissing: the status is 404 or 416.
         :raises BlobDamaged: the node found the requested data damaged.
+        :raises BeingVerified: the node is still building the blob's checksums.
         :raises BlobExists: the status is 409.
         :raises callfs.errors.PayloadTooLarge: the status is 413.
         :raises callfs.errors.InsufficientStorage: the status is 507.
@@ -336,6 +337,8 @@ class PeerSession:
             return BlobMissing(path.rpartition("/")[2])
         if error.code == ContentLost.code:
             return BlobDamaged(f"the copy on node {self.instance_id} is damaged")
+        if error.being_verified:
+            return BeingVerified(error.message[:300])
         if status == 409:
             return BlobExists(path.rpartition("/")[2])
         if status == 413:

@@ -19,6 +19,7 @@ class ErrorBody(msgspec.Struct, frozen=True):
     message: str = ""
     history_protected: bool = False
     busy: bool = False
+    being_verified: bool = False
 
     @property
     def text(self) -> str:

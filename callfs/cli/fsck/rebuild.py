@@ -73,6 +73,7 @@ async def _disks(
 ) -> AsyncIterator[tuple[LocalDisk, list[NodeDisk]]]:
     """Provide this node's disk and those that other nodes serve."""
     with locked_disk(config, wall_clock(), keys) as own:
+        own.add_missing_sidecars()
         async with other_disks(config, keys, urls, environment, [own]) as others:
             yield own, others
 
@@ -113,6 +114,7 @@ def serve(config: Config, keys: Keyring) -> None:
     exit_on_signals("fsck --serve-disk")
     try:
         with preserve_ownership(config.data_paths()), locked_disk(config, wall_clock(), keys) as disk:
+            disk.add_missing_sidecars()
             serve_disk(config, disk)
     except (CommandFailed, StartupError) as error:
         click.echo(f"callfs fsck --serve-disk: {error}", err=True)

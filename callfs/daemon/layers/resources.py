@@ -18,6 +18,7 @@ from callfs.fs.filesystem import Filesystem
 from callfs.jobs.bucket.recall import recall_batch
 from callfs.jobs.health.acknowledgments import acknowledge
 from callfs.storage.cluster_state import read_cluster
+from callfs.storage.content.verified import require_checksums
 from callfs.storage.context import StorageContext
 from callfs.storage.discard import is_fenced
 from callfs.web.internal.blobs import InternalBlobResource
@@ -152,8 +153,7 @@ def client_resources(
         InternalBlobResource(
             None if disk is None else disk.blobs,
             instance_id,
-            storage.jobs,
-            config.integrity.verify_reads,
+            checksums_of=partial(require_checksums, storage) if config.integrity.verify_reads else None,
             is_fenced=partial(is_fenced, storage.metadata, storage.now()),
         ),
     ]

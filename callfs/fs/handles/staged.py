@@ -55,7 +55,7 @@ class Version:
 
     async def _read(self, reader: IBlobReader, offset: int, length: int) -> bytes:
         if not offset:
-            await prepare_read(reader, 0, reader.size)  # content without checksums is then verified as a whole
+            await prepare_read(reader, 0, reader.size)  # a file that is known to be damaged then fails at once
         data: bytes = await reader.read(offset, length)
         if len(data) != length:
             raise PeerUnavailable(f"the content of {self.inode.path} ended unexpectedly")

@@ -527,7 +527,7 @@ async def open_unpublished(context: FileContext, path: str, content: NewContent)
     """Open content that is committed but not published."""
     if content.blob.shards:
         return await open_coded(context, path, content.blob, content.checksums)
-    return await open_blob(context, path, content.blob, is_whole=True)
+    return await open_blob(context, path, content.blob)
 
 
 def _new_nonce(publisher: Publisher) -> bytes | None:

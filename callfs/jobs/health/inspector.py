@@ -2,8 +2,8 @@
 Runs the health checks of the whole cluster from within a daemon, and lists its nodes.
 
 The assessment is repeated every minute, and the checks of the machine every five. With notifications, both run
-every 30 seconds. The scans for missing checksums and foreign objects run every six hours, or five minutes after a
-problem. Diskless nodes reuse the assessment of the holder of the maintenance lease.
+every 30 seconds. The scan for foreign objects runs every six hours, or five minutes after a problem. Diskless nodes
+reuse the assessment of the holder of the maintenance lease.
 
 The checks between nodes grow with the square of their number, whereas heartbeats and polls grow linearly.
 """
@@ -371,7 +371,9 @@ class Inspector:
         if context.maintenance.is_contested:
             seen.sweep_alarm = await read_sweep_alarm(context.metadata, context.now)
         if not seen.in_background:  # this cannot find a problem
-            found += await describe_history(context.metadata, context.clock, context.now())
+            found += await describe_history(
+                context.metadata, context.clock, context.now(), S3_BACKEND in context.backends
+            )
         return found
 
     async def _check_redundancy(self, seen: _Round) -> list[Finding]:

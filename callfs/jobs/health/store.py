@@ -1,7 +1,7 @@
 """Checks that read the metadata store: missing checksums, the history, firm retention and the registered nodes."""
 
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 
 from twisted.internet.interfaces import IReactorTime
@@ -17,17 +17,18 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.policy import own_policy
 from callfs.metadata.storage.stored import S3
 from callfs.metadata.storage.walks import TIERING
-from callfs.model import FIRM_ID, HISTORY_ID, BlobRef, Instance, LocalPlacement, Placement
+from callfs.model import FIRM_ID, HISTORY_ID, BlobRef, Instance, LocalPlacement, Placement, S3Placement
 from callfs.paths import ROOT
 from callfs.runtime.deferreds import Mutex
 from callfs.runtime.quantities import count_text, size_text
 from callfs.storage.cluster_state import ALIVE_SECONDS, read_root
 from callfs.storage.context import MICROSECONDS, StorageContext
 from callfs.storage.finding_codes import Code, Kind, Subject, about
-from callfs.storage.findings import Finding, Verdict, time_text, warning
+from callfs.storage.findings import Finding, Verdict, time_text
 from callfs.storage.placement.rules import LOCAL_BACKEND, S3_BACKEND
 
 _CENSUS_SECONDS = 5
+_HISTORY_SAMPLE = 10_000
 _MAX_SKEW_SECONDS = 5.0
 
 PAGE_SIZE = 1000
@@ -79,7 +80,7 @@ async def _is_whole_copy(store: IMetadataStore, blob: BlobRef) -> bool:
 async def check_checksums(
     config: Config, store: IMetadataStore, placement: Placement, read: ReadSidecar
 ) -> list[Finding]:
-    """Count the blobs in one location that have no checksums. They are a problem only with ``integrity.strict``."""
+    """Count the blobs in one location that have no checksums. They only delay their first read."""
     if not config.integrity.verify_reads:
         return []
     deadline = time.monotonic() + _CENSUS_SECONDS
@@ -89,27 +90,19 @@ async def check_checksums(
     if not census.is_complete:
         count += f" found in {_CENSUS_SECONDS} s, not all were examined"
     subject = about(Kind.LOCAL_CHECKSUMS if is_local else Kind.S3_CHECKSUMS, detail=count)
-    step = (
-        "run callfs redundancy scrub to add them"
-        if is_local
-        else "download each file and old version once in full to add them"
-    )
-    if census.count and config.integrity.strict:
-        return [
-            warning(
-                Code.CHECKSUMS_MISSING, subject, "integrity.strict refuses ranges that cannot be verified", step
-            )
-        ]
     return [Finding(Code.CHECKSUMS_MISSING, subject)] if census.count or not census.is_complete else []
 
 
-async def describe_history(store: IMetadataStore, clock: IReactorTime, now: int) -> list[Finding]:
+async def describe_history(store: IMetadataStore, clock: IReactorTime, now: int, has_bucket: bool) -> list[Finding]:
     """Report the size of the history, and whether deleted files are kept. Neither is a problem."""
     found = []
     if await store.get_by_id(HISTORY_ID) is not None:
         reading = await UsageReader(may_write=False).read(store, clock, now, [HISTORY_ID, FIRM_ID])
         total, firm = reading.totals[HISTORY_ID] + reading.totals[FIRM_ID], reading.totals[FIRM_ID]
         size = f"{size_text(total.bytes)} in {count_text(total.files, 'file')}, {size_text(firm.bytes)} firm"
+        if has_bucket:
+            sizes = {each: reading.totals[each].bytes for each in (HISTORY_ID, FIRM_ID)}
+            size += f", {await _describe_share_of_bucket(store, sizes)}"
         found.append(
             Finding(
                 Code.HISTORY_SIZE,
@@ -129,6 +122,23 @@ async def describe_history(store: IMetadataStore, clock: IReactorTime, now: int)
         step = "to refuse writes instead, run callfs policy set / --no-purgeable"
         found.append(Finding(Code.HISTORY_UNPROTECTED, about(Kind.HISTORY), text, step))
     return found
+
+
+async def _describe_share_of_bucket(store: IMetadataStore, sizes: Mapping[str, int]) -> str:
+    """
+    Say how much of the bucket some directories take. No index has that, so large ones are extrapolated.
+
+    :param sizes: the total size of the files in each directory, by its ID.
+    """
+    in_bucket, is_exact = 0, True
+    for directory_id, size in sizes.items():
+        entries = await store.walk_below(directory_id, "", _HISTORY_SAMPLE) if size else ()
+        blobs = [each.blob for each in entries if each.blob is not None]
+        found = sum(each.size for blob in blobs for each in blob.stored_blobs() if each.placement == S3Placement())
+        if len(entries) == _HISTORY_SAMPLE:
+            found, is_exact = found * size // max(1, sum(blob.size for blob in blobs)), False
+        in_bucket += found
+    return f"{'' if is_exact else 'about '}{size_text(in_bucket)} in S3"
 
 
 async def read_bucket_use(context: StorageContext, survey: Survey) -> BucketUse:

@@ -5,7 +5,9 @@ import secrets
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
+from callfs.backends.localfs.fsync import DirectoryFsync
 from callfs.backends.localfs.identity import Identity, UnreadableIdentity, format_identity, parse_identity
+from callfs.backends.localfs.layout import BlobLayout
 from callfs.backends.localfs.root import DataDirectory
 from callfs.encryption.keys import Fingerprints, Keyring
 from callfs.metadata.export_format import InodeRecord
@@ -57,6 +59,7 @@ class RestoreTarget:
         self._identity = identity
         self._blobs = BlobTree(self._path / BLOBS, keys, owner=intended_owner(self._path))
         self._blobs.may_link = may_link
+        self._blobs.layout = BlobLayout(self._path, DirectoryFsync())
         self._is_resumed = False
         self._descriptor: int | None = None
 
@@ -142,7 +145,7 @@ class RestoreTarget:
     def _has(self, blob: BlobRef, deep: bool) -> bool:
         # After a power failure, a blob from an interrupted restore can have the right size but no content.
         must_read = deep or self._is_resumed
-        return self._blobs.is_intact(blob) if must_read else self._blobs.has(blob.id, blob.size)
+        return self._blobs.confirm(blob) if must_read else self._blobs.has(blob.id, blob.size)
 
     def finish(self) -> None:
         """Make the data durable, then write the directory's identity. A daemon does not use it until then."""

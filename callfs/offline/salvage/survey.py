@@ -10,8 +10,12 @@ from typing import Protocol
 import msgspec
 
 from callfs.backends.labels import ShardLabel
+from callfs.backends.localfs.fsync import DirectoryFsync
 from callfs.backends.localfs.labels import Label, read_label
+from callfs.backends.localfs.layout import BlobLayout
 from callfs.backends.localfs.root import DataDirectory
+from callfs.backends.localfs.sidecar_files import read_sidecar
+from callfs.backends.sidecars import is_complete_sidecar
 from callfs.config.schema import Config
 from callfs.crc_digests import is_crc_digest
 from callfs.encryption.files import open_blob_file
@@ -78,6 +82,10 @@ class LocalDisk:
         self.root = root
         self.blobs = BlobTree(root.path / "blobs", keys)
 
+    def add_missing_sidecars(self) -> None:
+        """Make :meth:`survey` store the sidecars that the blobs lack, since it reads them in full anyway."""
+        self.blobs.layout = BlobLayout(self.root.path, DirectoryFsync())
+
     def survey(self, after: str, is_wanted: Callable[[str], bool] = bool) -> list[FoundBlob]:
         page, deadline = [], time.monotonic() + _PAGE_SECONDS
         for blob_id in filter(is_wanted, self.blobs.ids(after)):
@@ -90,13 +98,20 @@ class LocalDisk:
         path = self.blobs.path(blob_id)
         status, label, error = os.lstat(path), read_label(str(path), self.blobs.keys), ""
         try:
-            sha256 = hash_blob_file(path, self.blobs.keys)
+            chunks = None if self._has_sidecar(blob_id) else self.blobs.sidecar_hasher(blob_id)
+            sha256 = hash_blob_file(path, self.blobs.keys, chunks=chunks)
+            self.blobs.store_sidecar(blob_id, sha256, chunks)  # it is ignored unless the metadata gets this digest
             if isinstance(label, Label) and self._is_intact_part(blob_id, label):
                 label = msgspec.structs.replace(label, sha256=sha256)  # it becomes a file, which needs a SHA-256
         except OSError as failure:
             sha256, error = bytes(32), str(failure.strerror)
         whole, shard = (None, label) if isinstance(label, ShardLabel) else (label, None)
         return FoundBlob(blob_id, self.blobs.size(blob_id), status.st_mtime_ns // 1000, sha256, whole, shard, error)
+
+    def _has_sidecar(self, blob_id: str) -> bool:
+        """Return whether a blob has a sidecar. It must stay, because it locates any damage in the blob."""
+        layout = self.blobs.layout
+        return layout is not None and is_complete_sidecar(read_sidecar(layout, blob_id) or b"")
 
     def _is_intact_part(self, blob_id: str, label: Label) -> bool:
         digest = label.sha256

@@ -12,7 +12,7 @@ from an outage.
 - ``on_demand``: opens a blob in the bucket once the range to read is known
 - ``failover``: reads from whichever copy responds with intact data
 - ``one_copy``: opens one copy, wherever it is stored, and reports its damage
-- ``verified``: verifies a copy against its checksums, and builds missing ones
+- ``verified``: verifies a copy against its checksums
 - ``stored_crc``: the checksum that verifies reads of a small file
 - ``shard``: reads a single shard of an erasure-coded file
 - ``inline``, ``inline_repair``: read inline content, and recover it from other nodes

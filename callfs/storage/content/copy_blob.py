@@ -25,7 +25,7 @@ from callfs.errors import ContentLost, InsufficientShards, PeerUnavailable
 from callfs.model import BlobRef, ByteRange, ErasurePlacement, LocalPlacement, Placement
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred, with_timeout
 from callfs.runtime.written_file import set_written_path
-from callfs.storage.content.read import AllCopiesMissing, Unreadable, open_blob
+from callfs.storage.content.read import AllCopiesMissing, Unreadable, open_when_verified
 from callfs.storage.context import StorageContext
 from callfs.storage.discard import abandon, discard_all
 from callfs.storage.erasure.interfaces import CodedBlob
@@ -106,7 +106,7 @@ async def copy_blob(
     """
     set_written_path(None if isinstance(target, ErasurePlacement) else label_path or path, written_at, owner)
     blob_id = await context.new_blob_id(target)
-    with closing(await open_blob(context, path or "a shard", blob, marked, is_whole=True)) as reader:
+    with closing(await open_when_verified(context, path or "a shard", blob, marked)) as reader:
         disk = context.own_backend(target) if isinstance(target, LocalPlacement) else None
         if disk is not None and isinstance(reader, ContentReader):
             committing = partial(_store, disk, blob_id, target, reader.content)

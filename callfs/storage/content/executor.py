@@ -31,7 +31,7 @@ from callfs.metadata.storage.stored import S3, Goal, damaged_ids, shard_counts, 
 from callfs.model import ROOT_USER, BlobRef, ErasurePlacement, Inode, Placement, Principal, Shard
 from callfs.storage.content.copy_blob import CorruptSource, NewContent, begin_blob, copy_blob, read_source
 from callfs.storage.content.publishing import CommandOutcomeUnknown, apply_publishing
-from callfs.storage.content.read import AllCopiesMissing, Unreadable, open_blob, report_unreadable
+from callfs.storage.content.read import AllCopiesMissing, Unreadable, open_when_verified, report_unreadable
 from callfs.storage.context import StorageContext, microseconds
 from callfs.storage.discard import discard_all
 from callfs.storage.display import display_path, displayed, former_path
@@ -218,7 +218,7 @@ class _Execution:
         """Read a copy or shard in full, and mark it if it is certainly damaged."""
         context, hasher = self._context, hasher_for(piece.sha256)
         try:
-            with closing(await open_blob(context, self._inode.path, piece, is_whole=True)) as reader:
+            with closing(await open_when_verified(context, self._inode.path, piece)) as reader:
                 async for chunk in read_source(reader):
                     await context.jobs.run(hasher.update, chunk)
             if hasher.digest() == piece.sha256:

@@ -6,7 +6,6 @@ used last. If that fails or is slow, it also starts on the next copy, and the fi
 """
 
 from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass
 
 import msgspec
 from twisted.internet.defer import Deferred, DeferredLock, succeed
@@ -14,8 +13,8 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from callfs.backends.crc_hasher import hasher_for
 from callfs.backends.interfaces import (
+    BeingVerified,
     BlobDamaged,
     BlobMissing,
     DetachedSocket,
@@ -24,16 +23,15 @@ from callfs.backends.interfaces import (
     ISuspendableReader,
     IVerifyingReader,
 )
-from callfs.backends.sidecars import CHUNK_BYTES, BlobHasher, Checksums
+from callfs.backends.sidecars import CHUNK_BYTES, Checksums
 from callfs.errors import CallFSError, ContentLost, PeerUnavailable
 from callfs.model import BlobRef, ByteRange, LocalPlacement, S3Placement
 from callfs.runtime.deferreds import Signal, is_settled, returns_deferred
 from callfs.runtime.downloads import Suspension
-from callfs.storage.content.one_copy import discard_cached, open_copy, report_corrupt
-from callfs.storage.content.verified import CopyReader, store_sidecar
+from callfs.storage.content.one_copy import open_copy
+from callfs.storage.content.verified import CopyReader
 from callfs.storage.context import StorageContext
 from callfs.storage.erasure.reader import HEDGE_DELAY_SECONDS, S3_HEDGE_DELAY_SECONDS
-from callfs.storage.marks import log_corrupt
 from callfs.storage.reopening import Reopening
 
 _log = Logger()
@@ -46,7 +44,7 @@ class NoCopy(Exception):
     :param errors: the error of each copy.
     :ivar is_lost: whether every copy is missing or damaged. A copy that is unavailable may still be intact.
     :ivar has_damage: whether any copy is damaged.
-    :ivar unavailable: the error of the first copy that is merely unavailable.
+    :ivar unavailable: the error of a copy that is merely unavailable, preferably of one that will be readable soon.
     """
 
     def __init__(self, blob: BlobRef, errors: Sequence[BaseException]) -> None:
@@ -54,7 +52,7 @@ class NoCopy(Exception):
         outages = (
             each for each in errors if isinstance(each, PeerUnavailable) and not isinstance(each, BlobDamaged)
         )
-        self.unavailable = next(outages, None)
+        self.unavailable = min(outages, key=lambda each: not isinstance(each, BeingVerified), default=None)
         self.has_damage = any(isinstance(error, BlobDamaged) for error in errors)
         self.is_lost = sum(isinstance(error, BlobDamaged | BlobMissing) for error in errors) == len(blob.copies())
 
@@ -125,30 +123,12 @@ def _hedge_delay(copy: BlobRef) -> float:
     return S3_HEDGE_DELAY_SECONDS if isinstance(copy.placement, S3Placement) else HEDGE_DELAY_SECONDS
 
 
-@dataclass
-class _InFlightHash:
-    """
-    The hash of a download that includes unverified data.
-
-    :param sources: the copies that supplied unverified data, by ID.
-    :param cached: the one among them whose data may have come from the read cache.
-    """
-
-    hasher: BlobHasher
-    sources: dict[str, BlobRef]
-    cached: BlobRef | None = None
-
-
 @implementer(ILazyReader, ISocketReader, ISuspendableReader, IVerifyingReader)
 class FailoverReader:
     """
     A reader for a blob of several chunks that tries all copies for each chunk.
 
     Failover also covers zero-copy I/O: the caller fetches whatever that did not deliver with :meth:`read`.
-
-    If a copy has no checksums, a full download is hashed in flight, and its last read fails on a mismatch. Callers
-    announce a full download with :meth:`prepare`. It bypasses the read cache, where an unverified range may have
-    left a bad response.
 
     :param copies: the copies that this node can reach, in order of preference.
     :param marked: the IDs of the copies that are marked as damaged.
@@ -167,21 +147,17 @@ class FailoverReader:
         self._unusable: dict[str, BlobDamaged | BlobMissing] = {}
         self._reopening = Reopening(context, blob)
         self._lock = DeferredLock()
-        self._is_full_download = False
         self._span: ByteRange | None = None  # the range that is being read, unless that is everything
-        self._hash: _InFlightHash | None = None
         self._prepared = 0, b""
         self._closed = False
 
-    async def open(self, is_whole: bool = False, span: ByteRange | None = None) -> None:
+    async def open(self, span: ByteRange | None = None) -> None:
         """
         Open the first available copy. Call this first.
 
-        :param is_whole: whether the caller will read everything in order, without calling :meth:`prepare`.
         :param span: the range that will be read first, if it is known.
         :raises NoCopy: no copy could be opened.
         """
-        self._is_full_download = is_whole
         if span is not None:
             self._announce(span)
         copy, _ = await first_success(self._context, self._blob, self._copies, self._reader_of)
@@ -190,11 +166,8 @@ class FailoverReader:
     @returns_deferred
     async def prepare(self, offset: int, length: int) -> None:
         """Read the start of the range and cache it. See :meth:`ILazyReader.prepare`."""
-        self._is_full_download = (offset, length) == (0, self.size)
-        if self._is_full_download and self._is_every_copy_marked:
+        if (offset, length) == (0, self.size) and self._is_every_copy_marked:
             raise self._lost_error()
-        if not self._is_full_download and not self._current.is_verified:
-            self._prepared = 0, b""
         self._announce(ByteRange(offset, offset + length))
         self._prepared = (
             offset,
@@ -220,7 +193,7 @@ class FailoverReader:
             return succeed(prepared)
         if prepared and offset >= start + len(prepared):
             self._prepared = 0, b""  # a slow download would keep it for hours
-        data = self._current.read_cached(offset, length) if self._hash is None else None
+        data = self._current.read_cached(offset, length)
         return self._read(offset, length) if data is None else succeed(data)
 
     @returns_deferred
@@ -232,7 +205,7 @@ class FailoverReader:
         await self._lock.acquire()
         try:
             if offset < end:
-                parts.append(await self._read_hashed(offset, end))
+                parts.append(await self._read_range(offset, end))
         finally:
             self._lock.release()
         return b"".join(parts)
@@ -244,11 +217,11 @@ class FailoverReader:
 
     def fileno(self) -> int | None:
         """See :meth:`IBlobReader.fileno`."""
-        return self._current.fileno() if self._allows_zero_copy else None
+        return self._current.fileno()
 
     def detach_socket(self, offset: int, length: int) -> DetachedSocket | None:
         """Detach the current copy's socket, if it supports that. See :meth:`ISocketReader.detach_socket`."""
-        detached = self._current.detach_socket(offset, length) if self._allows_zero_copy else None
+        detached = self._current.detach_socket(offset, length)
         if detached is None or len(self._copies) - len(self._unusable) < 2:
             return detached
         return msgspec.structs.replace(detached, timeout_seconds=HEDGE_DELAY_SECONDS)
@@ -259,8 +232,8 @@ class FailoverReader:
         for copy in others:
             self._suspend_copy(copy)
         suspension = self._suspend_copy(current)
-        # Hashed data must be the data that is sent, and another node cannot always go back.
-        if self._hash is None and peer_of(self._context, current) is None and suspension is not Suspension.REFUSED:
+        # Another node cannot always go back.
+        if peer_of(self._context, current) is None and suspension is not Suspension.REFUSED:
             self._prepared = 0, b""
         return suspension
 
@@ -283,54 +256,8 @@ class FailoverReader:
         return self._readers[self._copies[0].id]
 
     @property
-    def _allows_zero_copy(self) -> bool:
-        if self._is_full_download:
-            return self._current.is_verified and self._hash is None
-        return self._current.is_verified or not self._context.settings.strict_integrity
-
-    @property
     def _is_every_copy_marked(self) -> bool:
         return all(copy.id in self._marked for copy in self._blob.copies())
-
-    async def _read_hashed(self, offset: int, end: int) -> bytes:
-        """Read a range, and hash it if it belongs to a download with unverified data."""
-        data = await self._read_range(offset, end)
-        in_flight = self._hash
-        if in_flight is None or (offset > in_flight.hasher.size and not self._is_full_download):
-            return data
-        hasher = in_flight.hasher
-        while hasher.size < offset:  # the download began on a verified copy
-            await self._update(hasher, await self._read_range(hasher.size, min(hasher.size + CHUNK_BYTES, offset)))
-        await self._update(hasher, data[hasher.size - offset :])
-        if hasher.size == self.size:
-            await self._check_digest(in_flight)
-        return data
-
-    def _update(self, hasher: BlobHasher, data: bytes) -> Deferred[None]:
-        hashing: Deferred[None] = self._context.jobs.run(hasher.update, data)
-        return hashing
-
-    async def _check_digest(self, in_flight: _InFlightHash) -> None:
-        """Give the unverified copies a sidecar if the download was intact. Otherwise withhold its last chunk."""
-        context = self._context
-        if in_flight.hasher.digest() == self._blob.sha256:
-            self._hash = None
-            for copy in in_flight.sources.values():
-                if copy is not in_flight.cached:
-                    discard_cached(context, copy)  # the hash has not covered what the cache holds
-                storing = store_sidecar(context.own_backend(copy.placement), copy, in_flight.hasher.sidecar())
-                context.background.run(storing)
-            return
-        if in_flight.cached is not None:  # only a new response can show that the object is damaged
-            discard_cached(context, in_flight.cached)
-            raise self._unavailable_error()
-        copy, *others = in_flight.sources.values()
-        if others:  # only the scrubber can tell which of them is damaged
-            log_corrupt(context.metrics, self._path, self._blob)
-            raise self._unavailable_error()
-        report_corrupt(context, self._path, copy)
-        self._marked.add(copy.id)
-        raise self._lost_error() if self._is_every_copy_marked else self._unavailable_error()
 
     async def _read_range(self, offset: int, end: int) -> bytes:
         if self._closed:
@@ -349,37 +276,24 @@ class FailoverReader:
         if copy is not self._copies[0]:
             self._report_failover()
             self._prefer(copy)
-        if not self._current.is_verified:
-            self._hash = self._hash or _InFlightHash(BlobHasher(hasher_for(self._blob.sha256)), {})
-            self._hash.sources[copy.id] = copy
-            if self._current.uses_read_cache:
-                self._hash.cached = copy
         return data
 
     @returns_deferred
     async def _read_copy(self, copy: BlobRef, offset: int, end: int) -> bytes:
         reader = self._readers.get(copy.id) or await self._reader_of(copy)
-        if not reader.is_verified and self._is_full_download and reader.uses_read_cache:
-            reader = await self._reader_of(copy, self._context.without_cache)
-        if not reader.is_verified and not self._is_full_download:
-            if copy.id in self._marked:  # the damage could be anywhere
-                raise BlobDamaged
-            if self._context.settings.strict_integrity:
-                raise PeerUnavailable(
-                    f"{self._path} has no checksums yet, so a range of it cannot be verified; retry later, or "
-                    "download the whole file"
-                )
         return await reader.read(offset, end - offset)
 
     @returns_deferred
-    async def _reader_of(self, copy: BlobRef, context: StorageContext | None = None) -> CopyReader:
+    async def _reader_of(self, copy: BlobRef) -> CopyReader:
         """Open a copy, in place of its earlier reader. One that is missing or damaged as a whole is tried once."""
-        context = context or self._context
         if copy.id in self._unusable:
             raise self._unusable[copy.id]
+        # The checksums of one copy apply to all.
+        checksums = next((each.checksums for each in self._readers.values() if each.checksums), None)
+        timeout_seconds = self._context.settings.file_op_timeout_seconds
         try:
             reader = await open_copy(
-                context, self._path, copy, context.settings.file_op_timeout_seconds, self._span
+                self._context, self._path, copy, timeout_seconds, self._span, checksums=checksums
             )
         except (BlobDamaged, BlobMissing) as error:
             self._unusable[copy.id] = error
@@ -388,8 +302,6 @@ class FailoverReader:
         if self._closed:
             reader.close()
             raise PeerUnavailable("the read was aborted")
-        if not reader.is_verified:  # the checksums of one copy apply to all
-            reader.checksums = next((each.checksums for each in self._readers.values() if each.checksums), None)
         if self._span is not None:
             reader.announce(self._span)
         if copy.id in self._readers:

@@ -25,7 +25,7 @@ from callfs.storage.content.copy_blob import CorruptSource, read_source, store_c
 from callfs.storage.content.executor import ROOT
 from callfs.storage.content.inline import encrypt_inline
 from callfs.storage.content.publishing import CommandOutcomeUnknown, apply_publishing
-from callfs.storage.content.read import open_blob, require_blob
+from callfs.storage.content.read import open_when_verified, require_blob
 from callfs.storage.context import StorageContext
 from callfs.storage.discard import discard_all
 from callfs.storage.display import display_path, displayed, former_path
@@ -67,9 +67,7 @@ async def heal_from(context: StorageContext, inode: Inode, source: Inode) -> Non
     :raises callfs.storage.content.read.Unreadable: the source cannot be read.
     """
     path = await display_path(context.metadata, source.path)
-    with closing(
-        await open_blob(context, path, require_blob(source), damaged_ids(source), is_whole=True)
-    ) as reader:
+    with closing(await open_when_verified(context, path, require_blob(source), damaged_ids(source))) as reader:
         await heal(context, inode, read_source(reader))
 
 

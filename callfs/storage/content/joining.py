@@ -14,9 +14,9 @@ from callfs.metadata.storage.layout import BUCKET
 from callfs.model import INLINE, BlobRef, ByteRange, S3Placement
 from callfs.storage.content.copy_blob import copy_blob, iter_chunks
 from callfs.storage.content.read import Unreadable
-from callfs.storage.content.verified import store_sidecar
 from callfs.storage.context import StorageContext
 from callfs.storage.discard import discard
+from callfs.storage.sidecar_builds import store_sidecar
 
 MIN_JOINED_BYTES = 5 * 1024 * 1024
 """S3's minimum size for every part but the last."""

@@ -27,7 +27,7 @@ from callfs.runtime.deferreds import is_settled, release_if_cancelled, returns_d
 from callfs.storage.content.inline import decrypt_inline
 from callfs.storage.content.inline_repair import recover
 from callfs.storage.content.stored_crc import matches_crc
-from callfs.storage.content.verified import CopyReader, local_checksums, read_whole, stored_checksums
+from callfs.storage.content.verified import CopyReader, read_whole, require_checksums
 from callfs.storage.context import StorageContext, do_nothing
 from callfs.storage.marks import log_corrupt, report_damaged, report_read_failure
 from callfs.storage.shards.content import open_coded
@@ -42,6 +42,7 @@ def open_copy(
     timeout_seconds: float,
     span: ByteRange | None = None,
     crc: str | None = None,
+    checksums: Checksums | None = None,
 ) -> Deferred[IBlobReader]:
     """
     Open one copy of a blob. Any damage that is found, now or by the reader, is logged and reported.
@@ -50,17 +51,19 @@ def open_copy(
     :param timeout_seconds: how long to wait for the backend or node that holds the copy.
     :param span: the range that will be read first, if it is only a part of the blob.
     :param crc: the file's stored CRC. Without it, a single chunk is verified by its SHA-256.
+    :param checksums: those of another copy, which make the intact chunks of this one readable without its own.
     :return: a reader of erasure-coded content, a ``ContentReader`` if the content is inline or a single chunk, and
         a :class:`CopyReader` otherwise.
     :raises callfs.backends.interfaces.BlobMissing: the copy does not exist.
     :raises callfs.backends.interfaces.BlobDamaged: the copy has the wrong size or digest.
+    :raises callfs.backends.interfaces.BeingVerified: the copy's checksums are still being built.
     :raises callfs.errors.PeerUnavailable: the backend did not respond in time.
     """
     own = context.own_backend(copy.placement) if copy.size <= CHUNK_BYTES and _is_stored(copy) else None
     started = None if own is None else own.open(copy.id)
     if started is not None and is_settled(started) and _is_intact(context, started.result, copy, crc):
         return started  # the hot path of small files, where a coroutine would cost more than the verification
-    opening = _open(context, path, copy, started, span, crc)
+    opening = _open(context, path, copy, started, span, crc, checksums)
     if is_settled(opening):
         return opening
     claim = release_if_cancelled(opening, lambda reader: reader.close())
@@ -77,6 +80,7 @@ async def _open(
     started: Deferred[IBlobReader] | None,
     span: ByteRange | None,
     crc: str | None,
+    checksums: Checksums | None,
 ) -> IBlobReader:
     """Open and verify a copy. ``started`` is the backend's open call, if it has already been made."""
     if isinstance(copy.placement, ErasurePlacement):
@@ -84,16 +88,17 @@ async def _open(
     if isinstance(copy.placement, InlinePlacement):
         return await _open_inline(context, path, copy, crc)
     if not _is_cached(context, copy):
-        return await _open_stored(context, path, copy, started, span, crc)
+        return await _open_stored(context, path, copy, started, span, crc, checksums)
 
     # The cache holds what the bucket once sent. Only a new response can show that the object is damaged.
     def refetch(span: ByteRange | None) -> Awaitable[IBlobReader]:
         assert context.without_cache is not None
-        discard_cached(context, copy)
-        return _open_stored(context.without_cache, path, copy, None, span, crc)
+        assert context.read_cache is not None
+        context.read_cache.stored.discard([copy.id])
+        return _open_stored(context.without_cache, path, copy, None, span, crc, checksums)
 
     try:
-        reader = await _open_stored(context, path, copy, started, span, crc)
+        reader = await _open_stored(context, path, copy, started, span, crc, checksums)
     except BlobDamaged:
         return await refetch(span)
     if isinstance(reader, CopyReader):
@@ -103,13 +108,6 @@ async def _open(
 
 def _is_cached(context: StorageContext, copy: BlobRef) -> bool:
     return context.without_cache is not None and isinstance(copy.placement, S3Placement)
-
-
-def discard_cached(context: StorageContext, copy: BlobRef) -> None:
-    """Remove a copy from the read cache, if it was read through that."""
-    if _is_cached(context, copy):
-        assert context.read_cache is not None
-        context.read_cache.stored.discard([copy.id])
 
 
 def _damage_reporter(context: StorageContext, path: str, copy: BlobRef) -> Callable[[], None]:
@@ -123,12 +121,13 @@ async def _open_stored(
     started: Deferred[IBlobReader] | None,
     span: ByteRange | None,
     crc: str | None,
+    checksums: Checksums | None,
 ) -> IBlobReader:
     backend = context.own_backend(copy.placement) or await context.backend_at(copy.placement)
     on_damaged = _damage_reporter(context, path, copy)
     try:
         if copy.size > CHUNK_BYTES:
-            return await _open_chunked(context, path, copy, backend, span)
+            return await _open_chunked(context, path, copy, backend, span, checksums)
         content = None
         if IBatchingBackend.providedBy(backend):
             content = await IBatchingBackend(backend).read_batched(copy.id, copy.size)
@@ -194,41 +193,36 @@ def is_intact_content(context: StorageContext, content: bytes, blob: BlobRef, cr
 
 
 async def _open_chunked(
-    context: StorageContext, path: str, copy: BlobRef, backend: IBlobBackend, span: ByteRange | None
+    context: StorageContext,
+    path: str,
+    copy: BlobRef,
+    backend: IBlobBackend,
+    span: ByteRange | None,
+    checksums: Checksums | None,
 ) -> CopyReader:
     on_damaged = _damage_reporter(context, path, copy)
-    if not context.settings.verify_reads:
-        reader, is_trusted = await _reporting(on_damaged, _open_range(backend, copy, span)), True
-    elif IVerifyingBackend.providedBy(backend):
-        reader, is_trusted = await backend.open_verified(copy.id, copy.size, copy.sha256)
+    if context.settings.verify_reads and checksums is None and IVerifyingBackend.providedBy(backend):
+        reader, is_trusted = await backend.open_verified(copy.id, copy.size, copy.sha256), True
     else:
-        is_trusted = bool(key_number(copy.id))
+        is_trusted = not context.settings.verify_reads or bool(key_number(copy.id))  # decryption verifies
         if span is not None and not is_trusted:  # a sidecar verifies only whole chunks
             span = ByteRange(*Checksums(copy.size, b"").covering(span.start, span.end))
         reader = await _reporting(on_damaged, _open_range(backend, copy, span))
     _check_size(context, path, copy, reader)
     try:
-        checksums = None if is_trusted else await _checksums(context, copy, backend, reader)
+        checksums = None if is_trusted else checksums or await require_checksums(context, backend, copy)
     except BaseException as error:
         reader.close()
         if isinstance(error, BlobDamaged):
             on_damaged()
         raise
-    return CopyReader(reader, checksums, is_trusted, on_damaged, partial(report_read_failure, context, copy.id))
+    return CopyReader(reader, checksums, on_damaged, partial(report_read_failure, context, copy.id))
 
 
 def _open_range(backend: IBlobBackend, copy: BlobRef, span: ByteRange | None) -> Deferred[IBlobReader]:
     if span is None or not IRangeBackend.providedBy(backend):
         return backend.open(copy.id)
     return IRangeBackend(backend).open_range(copy.id, span)
-
-
-async def _checksums(
-    context: StorageContext, copy: BlobRef, backend: IBlobBackend, reader: IBlobReader
-) -> Checksums | None:
-    if copy.placement == LocalPlacement(context.settings.instance_id):
-        return await local_checksums(backend, context.jobs, copy, reader)
-    return await stored_checksums(backend, copy)
 
 
 def _check_size(context: StorageContext, path: str, copy: BlobRef, reader: IBlobReader) -> None:

@@ -1,10 +1,11 @@
 """Opening of blobs. The nearest copy is tried first, with failover to the others."""
 
 from collections.abc import Collection
+from contextlib import suppress
 
 from twisted.logger import Logger
 
-from callfs.backends.interfaces import BlobArchived, BlobDamaged, BlobMissing, IBlobReader
+from callfs.backends.interfaces import BeingVerified, BlobArchived, BlobDamaged, BlobMissing, IBlobReader
 from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import NotAFile, PeerUnavailable
 from callfs.metadata.storage.layout import location_of
@@ -43,6 +44,14 @@ class Archived(Unreadable):
         self.error = error
 
 
+class Unverified(Unreadable):
+    """No copy is readable yet, because its checksums are still being built."""
+
+    def __init__(self, error: BeingVerified) -> None:
+        super().__init__(error.message)
+        self.error = error
+
+
 def readable_copies(context: StorageContext, blob: BlobRef) -> tuple[BlobRef, ...]:
     """Return the copies that this node can read, in order of preference."""
     return read_sources(blob, context.settings.instance_id, context.backends)
@@ -53,7 +62,6 @@ async def open_blob(
     path: str,
     blob: BlobRef,
     marked: Collection[str] = (),
-    is_whole: bool = False,
     span: ByteRange | None = None,
     crc: str | None = None,
 ) -> IBlobReader:
@@ -62,7 +70,6 @@ async def open_blob(
 
     :param path: the file's path, for logging.
     :param marked: the IDs of the copies that are marked as damaged. They are tried last.
-    :param is_whole: whether the caller will read everything in order, so that the SHA-256 can verify it.
     :param span: the range that will be read first, if it is known.
     :param crc: the file's stored CRC. Without it, a single chunk is verified by its SHA-256.
     :return: a reader that verifies the content, and fails over to the other copies.
@@ -73,7 +80,7 @@ async def open_blob(
     try:
         if not blob.replicas and not _is_chunked(blob):
             return await open_copy(context, path, blob, timeout_seconds, crc=crc)
-        opening = _open_any_copy(context, path, blob, marked, is_whole, span, crc)
+        opening = _open_any_copy(context, path, blob, marked, span, crc)
         if not is_settled(opening):
             opening = with_timeout(opening, timeout_seconds, context.clock, Unreadable)
         return await opening
@@ -87,7 +94,18 @@ async def open_blob(
         raise (Unreadable() if failure.unavailable is None else _unreadable(failure.unavailable)) from None
 
 
+async def open_when_verified(
+    context: StorageContext, path: str, blob: BlobRef, marked: Collection[str] = ()
+) -> IBlobReader:
+    """Like :func:`open_blob`, but wait until missing checksums are built. Use it only in jobs."""
+    while True:
+        with suppress(Unverified):  # each attempt waits for the build
+            return await open_blob(context, path, blob, marked)
+
+
 def _unreadable(error: PeerUnavailable) -> Unreadable:
+    if isinstance(error, BeingVerified):
+        return Unverified(error)
     return Archived(error) if isinstance(error, BlobArchived) else Unreadable(error.message)
 
 
@@ -101,14 +119,13 @@ async def _open_any_copy(
     path: str,
     blob: BlobRef,
     marked: Collection[str],
-    is_whole: bool,
     span: ByteRange | None,
     crc: str | None,
 ) -> IBlobReader:
     copies = await _ranked_copies(context, blob, marked)
     if _is_chunked(blob):
         failover = FailoverReader(context, path, blob, copies, marked)
-        await failover.open(is_whole, span)
+        await failover.open(span)
         return failover
     timeout_seconds = context.settings.file_op_timeout_seconds
     _, reader = await first_success(

@@ -9,10 +9,8 @@ import hashlib
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing, suppress
 
-from twisted.internet.defer import Deferred
 from zope.interface import implementer
 
-from callfs.backends.crc_hasher import hasher_for
 from callfs.backends.interfaces import (
     BlobDamaged,
     BlobMissing,
@@ -24,30 +22,25 @@ from callfs.backends.interfaces import (
     ICachedReader,
     ILazyReader,
     IRangeReader,
-    ISidecarBackend,
     ISocketReader,
     ISuspendableReader,
     IVerifyingReader,
     prepare_read,
     suspend_read,
 )
-from callfs.backends.sidecars import CHUNK_BYTES, BlobHasher, Checksums, parse_sidecar
+from callfs.backends.sidecars import Checksums, parse_sidecar
 from callfs.errors import PeerUnavailable
 from callfs.model import BlobRef, ByteRange
-from callfs.runtime.deferreds import Signal, returns_deferred
+from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.downloads import Suspension
 from callfs.runtime.in_flight import map_in_order
 from callfs.runtime.threads import JobRunner
-from callfs.storage.context import do_nothing
+from callfs.storage.context import StorageContext, do_nothing
+from callfs.storage.sidecar_builds import Pace, compute_sidecar, store_sidecar, stored_checksums
 
-MAX_BUILD_ON_READ_BYTES = 64 * 1024 * 1024
-"""Maximum size of a local blob whose missing sidecar is built while a client waits."""
-
-HASH_STEP_BYTES = 4 * CHUNK_BYTES
 _CONCURRENT_READS = 8
-
-Pace = Callable[[int], Awaitable[object]]
-"""A function that is awaited with the number of bytes after each read, to limit the rate."""
+_WAIT_FRACTION = 0.5
+"""The part of ``server.file_op_timeout`` for which a reader waits for a build. Another node waits for all of it."""
 
 
 @implementer(ILazyReader, IRangeReader, ISocketReader, ISuspendableReader, IVerifyingReader)
@@ -55,8 +48,8 @@ class CopyReader:
     """
     A reader for one copy, which reads and verifies the whole chunks that each read touches.
 
-    :param checksums: the copy's checksums, or ``None`` to pass the data through.
-    :param is_trusted: whether the data needs no verification here, for example because a peer verifies it.
+    :param checksums: the copy's checksums, or ``None`` if the data needs no verification here, for example because
+        a peer verifies it.
     :param on_damaged: called once, when the first damage is found.
     :param on_read_failure: called when this node's disk reports an error.
     :ivar reopen: if set, the first damage is not final. The read is repeated with the :class:`CopyReader` that this
@@ -67,7 +60,6 @@ class CopyReader:
         self,
         reader: IBlobReader,
         checksums: Checksums | None,
-        is_trusted: bool = False,
         on_damaged: Callable[[], None] = do_nothing,
         on_read_failure: Callable[[], None] = do_nothing,
     ) -> None:
@@ -75,7 +67,6 @@ class CopyReader:
         self.checksums = checksums
         self._reader = reader
         self._read_cached = reader.read_cached if ICachedReader.providedBy(reader) else None
-        self._is_trusted = is_trusted
         self._on_damaged = on_damaged
         self._on_read_failure = on_read_failure
         # The chunks of the last read. An unaligned read continues in them, so that a stream need not go back.
@@ -83,16 +74,6 @@ class CopyReader:
         self._announced: ByteRange | None = None
         self._closed = False
         self.reopen: Callable[[ByteRange | None], Awaitable[IBlobReader]] | None = None
-
-    @property
-    def is_verified(self) -> bool:
-        """Whether damaged data raises an error instead of being returned."""
-        return self._is_trusted or self.checksums is not None
-
-    @property
-    def uses_read_cache(self) -> bool:
-        """Whether the data may come from the read cache, so that it proves nothing about the stored copy."""
-        return self.reopen is not None
 
     @returns_deferred
     async def read(self, offset: int, length: int) -> bytes:
@@ -127,7 +108,7 @@ class CopyReader:
         assert isinstance(other, CopyReader)
         self._reader.close()
         self._reader, self._read_cached, self._on_damaged = other._reader, other._read_cached, other._on_damaged
-        self.checksums, self.reopen = other.checksums or self.checksums, None
+        self.checksums, self.reopen = other.checksums, None
         if self._closed:
             self.close()
             raise PeerUnavailable("the read was aborted")
@@ -137,10 +118,12 @@ class CopyReader:
 
     def read_cached(self, offset: int, length: int) -> bytes | None:
         """Return a range that consists of whole chunks, if they are available immediately and intact."""
-        if self._read_cached is not None and self._is_trusted:
+        if self._read_cached is None:
+            return None
+        if self.checksums is None:
             data = self._read_cached(offset, length)
             return data if len(data) == length else None
-        if self._read_cached is None or self.checksums is None or offset % self.checksums.chunk_bytes:
+        if offset % self.checksums.chunk_bytes:
             return None
         data = self._read_cached(offset, length)
         return data if self.checksums.intact_bytes(offset, data) == length else None
@@ -201,49 +184,19 @@ async def read_whole(reader: IBlobReader) -> ContentReader:
         return ContentReader(await reader.read(0, reader.size))
 
 
-async def stored_checksums(backend: IBlobBackend, blob: BlobRef) -> Checksums | None:
+async def require_checksums(context: StorageContext, backend: IBlobBackend, blob: BlobRef) -> Checksums:
     """
-    Return the checksums in a blob's sidecar, or ``None`` if it has no usable one.
+    Return the checksums of a blob on this node's disk or in the bucket. Build a missing sidecar first.
 
-    :raises callfs.errors.PeerUnavailable: the backend is temporarily unavailable.
+    Raises the errors of :meth:`callfs.storage.sidecar_builds.SidecarBuilds.build`.
     """
-    if not ISidecarBackend.providedBy(backend):
-        return None
-    return parse_sidecar(await backend.read_sidecar(blob.id), blob.size, blob.sha256)
-
-
-async def store_sidecar(backend: IBlobBackend | None, blob: BlobRef, sidecar: bytes | None) -> None:
-    """Store a sidecar that was computed from intact content, if the backend supports that."""
-    if sidecar is not None and backend is not None and ISidecarBackend.providedBy(backend):
-        await backend.write_sidecar(blob.id, sidecar)
-
-
-_building: dict[str, Signal] = {}
-"""The blobs whose sidecars are being built for readers. Further readers wait, instead of hashing them too."""
-
-
-async def local_checksums(
-    disk: IBlobBackend, jobs: JobRunner, blob: BlobRef, reader: IBlobReader
-) -> Checksums | None:
-    """
-    Return the checksums of a blob on this node's disk. Build a missing sidecar first if that is fast enough.
-
-    :param reader: the open blob.
-    :raises BlobDamaged: the blob has no sidecar and does not match its digest.
-    :raises callfs.errors.PeerUnavailable: the disk failed.
-    """
-    while (checksums := await stored_checksums(disk, blob)) is None and blob.id in _building:
-        await _building[blob.id].wait()
-    if checksums is not None or blob.size > MAX_BUILD_ON_READ_BYTES:
+    if (checksums := await stored_checksums(backend, blob)) is not None:
         return checksums
-    built = _building[blob.id] = Signal()
-    try:
-        sidecar = await _compute_sidecar(reader, jobs, blob)
-        await store_sidecar(disk, blob, sidecar)
-    finally:
-        del _building[blob.id]
-        built.fire()
-    return parse_sidecar(sidecar, blob.size, blob.sha256)
+    # The read cache holds what the bucket once sent, which proves nothing about the object.
+    source = (context.without_cache or context).own_backend(blob.placement)
+    assert source is not None
+    wait_seconds = _WAIT_FRACTION * context.settings.file_op_timeout_seconds
+    return await context.sidecar_builds.build(source, blob, context.jobs, context.clock, wait_seconds)
 
 
 async def verify_blob(backend: IBlobBackend, jobs: JobRunner, blob: BlobRef, pace: Pace | None = None) -> bool:
@@ -258,7 +211,7 @@ async def verify_blob(backend: IBlobBackend, jobs: JobRunner, blob: BlobRef, pac
     """
     try:
         with closing(await backend.open(blob.id)) as reader:
-            sidecar = await _compute_sidecar(reader, jobs, blob, pace)
+            sidecar = await compute_sidecar(reader, jobs, blob, pace)
     except BlobDamaged:
         return False
     if sidecar and await stored_checksums(backend, blob) != parse_sidecar(sidecar, blob.size, blob.sha256):
@@ -293,22 +246,3 @@ async def check_small_blobs(
 
     await map_in_order(blobs, read, _CONCURRENT_READS)
     return await jobs.run(compare)
-
-
-async def _compute_sidecar(
-    reader: IBlobReader, jobs: JobRunner, blob: BlobRef, pace: Pace | None = None
-) -> bytes | None:
-    """
-    Read a blob in full, and return its sidecar, or ``None`` if it needs none.
-
-    :raises BlobDamaged: the blob does not match its digest. A sidecar would make the damage look intact.
-    """
-    hasher = BlobHasher(hasher_for(blob.sha256))
-    while hasher.size < reader.size and (data := await reader.read(hasher.size, HASH_STEP_BYTES)):
-        hashing: Deferred[None] = jobs.run(hasher.update, data)
-        await hashing
-        if pace is not None:
-            await pace(len(data))
-    if hasher.digest() != blob.sha256:
-        raise BlobDamaged
-    return hasher.sidecar()

@@ -32,7 +32,7 @@ from callfs.backends.interfaces import (
     ISyncingBackend,
 )
 from callfs.backends.labels import ILabelingBackend, NewPath, ShardLabel
-from callfs.backends.sidecars import CHUNK_BYTES
+from callfs.backends.sidecars import CHUNK_BYTES, Checksums
 from callfs.crc_digests import NONCE_BYTES
 from callfs.errors import (
     BadRequest,
@@ -49,9 +49,8 @@ from callfs.ids import is_blob_id, key_number
 from callfs.model import DEFAULT_CONTENT_TYPE, BlobRef, ByteRange, LocalPlacement
 from callfs.runtime.deferreds import gather_all, returns_deferred, shielded
 from callfs.runtime.failure_log import log_failed
-from callfs.runtime.threads import JobRunner, SynchronousRunner
 from callfs.runtime.written_file import from_headers, set_written_path
-from callfs.storage.content.verified import CopyReader, local_checksums
+from callfs.storage.content.verified import CopyReader
 from callfs.web.bodies import decode
 from callfs.web.errors import error_response
 from callfs.web.messages import BlobBody, Policy, Request, Response
@@ -91,8 +90,7 @@ class InternalBlobResource:
 
     :param backend: the local disk backend, or ``None`` if this node has none.
     :param instance_id: the ID of this node.
-    :param jobs: hashes blobs that have no sidecar yet.
-    :param verify_reads: whether to verify blobs for peers that ask for it. If not, the disk is trusted.
+    :param checksums_of: returns the checksums that verify a blob for a peer. With ``None``, the disk is trusted.
     :param is_fenced: returns whether a blob's writer may no longer delete it, because it may have been adopted.
     """
 
@@ -103,14 +101,12 @@ class InternalBlobResource:
         self,
         backend: IBlobBackend | None,
         instance_id: str,
-        jobs: JobRunner | None = None,
-        verify_reads: bool = True,
         *,
+        checksums_of: Callable[[IBlobBackend, BlobRef], Awaitable[Checksums]] | None,
         is_fenced: Callable[[IBlobBackend, str], Awaitable[bool]],
     ) -> None:
         self._is_fenced = is_fenced
-        self._jobs = jobs or SynchronousRunner()
-        self._verify_reads = verify_reads
+        self._checksums_of = checksums_of
         self._backend = backend
         self._instance_id = instance_id
 
@@ -119,8 +115,9 @@ class InternalBlobResource:
         """
         Return the content of a blob, or the part that ``Range`` selects.
 
-        If ``X-CallFS-Verify`` gives the blob's size and SHA-256 and this node has its checksums, the response has
-        ``X-CallFS-Verified``. A damaged first chunk is then ``CONTENT_LOST``, and a later one aborts the response.
+        If ``X-CallFS-Verify`` gives the blob's size and SHA-256, the response has ``X-CallFS-Verified``. A damaged
+        first chunk is then ``CONTENT_LOST``, and a later one aborts the response. While missing checksums are being
+        built, the status is 503 with ``being_verified``.
         """
         return await self._handle(request, _head if request.method == "HEAD" else self._read)
 
@@ -185,9 +182,8 @@ class InternalBlobResource:
                 modified_at = (await backend.stat(blob_id)).modified_at
             headers = _headers(reader.size, modified_at)
             if (expected := request.header(VERIFY_HEADER)) is not None:
-                reader = verifying = await self._verifying(backend, self._expected_blob(blob_id, expected), reader)
-                if verifying.is_verified:
-                    headers[VERIFIED_HEADER] = "true"
+                reader = await self._verifying(backend, self._expected_blob(blob_id, expected), reader)
+                headers[VERIFIED_HEADER] = "true"
             response = _content(reader, headers, request)
             assert isinstance(response.body, BlobBody)
             await prepare_body(response.body)
@@ -205,9 +201,9 @@ class InternalBlobResource:
     async def _verifying(self, backend: IBlobBackend, blob: BlobRef, reader: IBlobReader) -> CopyReader:
         if reader.size != blob.size:
             raise BlobDamaged
-        if not self._verify_reads or key_number(blob.id):  # decryption verifies every chunk
-            return CopyReader(reader, None, is_trusted=True)
-        return CopyReader(reader, await local_checksums(backend, self._jobs, blob, reader))
+        if self._checksums_of is None or key_number(blob.id):  # decryption verifies every chunk
+            return CopyReader(reader, None)
+        return CopyReader(reader, await self._checksums_of(backend, blob))
 
     def _local_backend(self, request: Request) -> IBlobBackend:
         addressee = request.header(INSTANCE_HEADER)

@@ -85,6 +85,7 @@ class Holder:
         settings: SiteSettings | None = None,
         tls: Any = None,
         port: int = 0,
+        build_wait_seconds: float = 5.0,
     ) -> None:
         self.metrics = Counted()
         self.events: list[dict[str, Any]] = []
@@ -93,7 +94,7 @@ class Holder:
             {"alice": [API_KEY]}, internal_secrets=[secret], node_tokens=[node_token(Secret(secret), instance_id)]
         )
         self.site = CallFSSite(
-            [unguarded.blob_resource(backend, instance_id)],
+            [unguarded.blob_resource(backend, instance_id, build_wait_seconds)],
             settings=settings or SiteSettings(),
             authenticate=RequestAuthenticator(unguarded.authenticator(keys)).authenticate,
             metrics=self.metrics,

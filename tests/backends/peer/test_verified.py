@@ -6,14 +6,14 @@ import os
 import pytest
 from twisted.trial.unittest import TestCase
 
-from callfs.backends.interfaces import BlobDamaged, IBlobReader
+from callfs.backends.interfaces import BeingVerified, BlobDamaged, IBlobReader
 from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import PeerUnavailable
-from callfs.storage.content import verified
 from tests.backends.peer.support import THERE, Holder, Observed, make_peers
 from tests.backends.support import make_local, new_folder
 from tests.contract.backends import MIB, content, put
 from tests.support.damage import blob_path, flip, sidecar_path
+from tests.support.engine import SteppedBackend, settled
 
 DATA = content(8 * MIB + 5)
 DAMAGED = 6 * MIB
@@ -24,19 +24,16 @@ class VerifiedTests(TestCase):
 
     async def setUp(self) -> None:
         root = new_folder(self)
-        backend = make_local(self, root)
+        self.backend = backend = make_local(self, root)
         self.blob_id = await put(backend, DATA)
         self.path = blob_path(root, self.blob_id)
         self.holder = Holder(self, backend)
         self.observed = Observed()
         self.remote = await make_peers(self, {THERE: self.holder.url}, observer=self.observed).blobs(THERE)
 
-    async def open(self, expect_verified: bool = True) -> IBlobReader:
-        reader, is_verified = await self.remote.open_verified(
-            self.blob_id, len(DATA), hashlib.sha256(DATA).digest()
-        )
+    async def open(self) -> IBlobReader:
+        reader = await self.remote.open_verified(self.blob_id, len(DATA), hashlib.sha256(DATA).digest())
         self.addCleanup(reader.close)
-        assert is_verified == expect_verified
         return reader
 
     async def test_damage_in_the_middle_of_a_response(self) -> None:
@@ -70,10 +67,21 @@ class VerifiedTests(TestCase):
             await reader.read(DAMAGED, MIB)
         assert not isinstance(raised.value, BlobDamaged)
 
-    async def test_large_blob_without_a_sidecar_is_not_called_verified(self) -> None:
-        self.patch(verified, "MAX_BUILD_ON_READ_BYTES", MIB)
-        reader = await self.open()
+    async def test_damaged_blob_without_a_sidecar_sends_nothing(self) -> None:
         sidecar_path(self.path).unlink()
-        await self.open(expect_verified=False)
-        with pytest.raises(PeerUnavailable):
-            await reader.read(DAMAGED, 1)
+        flip(self.path, DAMAGED)
+        with pytest.raises(BlobDamaged):
+            await (await self.open()).read(0, 1)
+
+    async def test_a_long_build_is_explained_and_is_no_outage(self) -> None:
+        sidecar_path(self.path).unlink()
+        stepped = SteppedBackend(self.backend)
+        holder = Holder(self, stepped, build_wait_seconds=0.01)
+        self.remote = await make_peers(self, {THERE: holder.url}, observer=self.observed).blobs(THERE)
+        stepped.steps.hold("read")
+        with pytest.raises(BeingVerified, match="0% done"):
+            await self.open()
+        assert self.observed.failures == []
+        stepped.steps.release("read")
+        await settled(sidecar_path(self.path).exists)
+        assert await (await self.open()).read(DAMAGED, 5) == DATA[DAMAGED:][:5]
