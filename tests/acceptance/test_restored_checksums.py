@@ -74,7 +74,7 @@ def test_a_repair(node, backups):
     succeeds(node, "backup", backups)
     rot(node.blob_of(CONTENT))
     node.client().get("/video").refused(503, "CONTENT_LOST")
-    succeeds(node, "repair", "--from", backups)
+    succeeds(node, "repair", backups)
     assert sidecars(node) == [expected_sidecar()]
 
 

@@ -152,6 +152,7 @@ def test_a_bucket(start_daemon, request):
     assert node.client().get("/file", headers={"Range": "bytes=1-2"}).body == content[1:3]
     s3.head_object(Bucket=name, Key=sidecar)
 
+    assert command(node, "policy", "set", "/", "--keep", "7d").returncode == 0
     node.client().put("/local", bytes(1 << 20), headers={"X-CallFS-Backend": "localfs"})
     assert {node.client().delete(path).status for path in ("/file", "/local")} == {204}
 
