@@ -188,7 +188,7 @@ def test_empty_trash(blank, start_daemon):
         expect(names(blank)).to_have_text(["renamed", "c", "own", "b", "a"])
         button(blank, "Empty trash").click()
         expect(dialog(blank)).to_contain_text("3 items will be deleted for good")
-        expect(dialog(blank)).to_contain_text("The trash keeps 2 items that other users deleted.")
+        expect(dialog(blank)).to_contain_text("The trash keeps 2 items that other users deleted, unless")
         button(dialog(blank), "Delete permanently").click()
         blank.wait_for_selector("text=Deleted 2 items permanently. Took back own")
         expect(names(blank)).to_have_text(["own", "b", "a"])

@@ -158,6 +158,14 @@ class TestPurge(DeletionCase):
         assert await self.purge("/team/f", DORA) == (0, 1)
         assert await self.left() == [b"1", b"2"]
 
+    async def test_a_former_manager_destroys_nothing(self):
+        await self.grant("/team", f"user:{DORA.user}", Level.MANAGE)
+        await self.writes("/team/f", b"1", b"2", principal=DORA)
+        await self.remove("/team/f", DORA)
+        await self.grant("/team", f"user:{DORA.user}", Level.WRITE)
+        assert await self.purge("/team/f", DORA) == (0, 1)
+        assert await self.left() == [b"1", b"2"]
+
     async def test_emptying_the_trash_of_a_renamed_file_leaves_no_version(self):
         await self.writes("/team/old", *[b"%d" % number for number in range(45)])
         await self.rename("/team/old", "/team/new")

@@ -189,7 +189,7 @@ function Trash({ me, scope, version }) {
     const all = await everything();
     const own = all.filter(isOwn);
     const others = all.length - own.length;
-    const note = others > 0 && `The trash keeps ${countText(others, "item")} that other users deleted. Select those to delete them.`;
+    const note = others > 0 && `The trash keeps ${countText(others, "item")} that other users deleted, unless you select ${others > 1 ? "them" : "it"}.`;
     if (own.length) return purgeItems(own, "Empty the trash?", false, note);
     if (note) notify(note);
     return true;
