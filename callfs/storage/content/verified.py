@@ -186,15 +186,14 @@ async def read_whole(reader: IBlobReader) -> ContentReader:
 
 async def require_checksums(context: StorageContext, backend: IBlobBackend, blob: BlobRef) -> Checksums:
     """
-    Return the checksums of a blob on this node's disk or in the bucket. Build a missing sidecar first.
+    Return the checksums of a blob of several chunks. Build a missing sidecar first.
 
     Raises the errors of :meth:`callfs.storage.sidecar_builds.SidecarBuilds.build`.
     """
     if (checksums := await stored_checksums(backend, blob)) is not None:
         return checksums
     # The read cache holds what the bucket once sent, which proves nothing about the object.
-    source = (context.without_cache or context).own_backend(blob.placement)
-    assert source is not None
+    source = (context.without_cache or context).own_backend(blob.placement) or backend
     wait_seconds = _WAIT_FRACTION * context.settings.file_op_timeout_seconds
     return await context.sidecar_builds.build(source, blob, context.jobs, context.clock, wait_seconds)
 
