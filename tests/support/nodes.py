@@ -9,6 +9,7 @@ from zope.interface import implementer
 
 from callfs.backends.crc_hasher import CrcHasher
 from callfs.backends.interfaces import (
+    BlobDamaged,
     BlobStat,
     CommittedBlob,
     Hasher,
@@ -16,12 +17,15 @@ from callfs.backends.interfaces import (
     IBlobReader,
     IPeers,
     IStagedBlob,
+    IVerifyingBackend,
 )
 from callfs.backends.shared_digest import SharedDigest
+from callfs.backends.sidecars import Checksums, parse_sidecar
 from callfs.backends.whole_blobs import store_in_steps
 from callfs.errors import PeerUnavailable
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.types import MoveRequest
+from callfs.ids import key_number
 from callfs.jobs.redundancy.reconciler import INTERVAL_SECONDS, Reconciler
 from callfs.jobs.redundancy.scrubber import Scrubber, ScrubSettings
 from callfs.metadata.commands import RegisterInstance, SetDirectory
@@ -30,9 +34,12 @@ from callfs.metadata.storage.stored import damaged_ids
 from callfs.metadata.storage.topology import NodeReport
 from callfs.model import BlobRef, Inode, LocalPlacement, Placement, Principal, S3Placement
 from callfs.runtime.deferreds import returns_deferred
+from callfs.runtime.threads import SynchronousRunner
 from callfs.storage.content.executor import layout_of
+from callfs.storage.content.verified import CopyReader
 from callfs.storage.context import StorageContext
 from callfs.storage.settings import EngineSettings
+from callfs.storage.sidecar_builds import compute_sidecar, stored_checksums
 from tests.support import unguarded
 from tests.support.engine import (
     ALICE,
@@ -118,7 +125,7 @@ class _RemoteReader:
         self._inner.close()
 
 
-@implementer(IBlobBackend)
+@implementer(IBlobBackend, IVerifyingBackend)
 class RemoteBlobs:
     """The disk of another node, as the port of peers promises it."""
 
@@ -155,6 +162,18 @@ class RemoteBlobs:
     async def open(self, blob_id: str) -> IBlobReader:
         """See :meth:`IBlobBackend.open`."""
         return _RemoteReader(await self._disk.open(blob_id), self._network, self._instance_id)
+
+    @returns_deferred
+    async def open_verified(self, blob_id: str, size: int, sha256: bytes) -> IBlobReader:
+        """See :meth:`IVerifyingBackend.open_verified`."""
+        disk, checksums = self._disk, None
+        reader, blob = await disk.open(blob_id), BlobRef(blob_id, size, sha256, LocalPlacement(self._instance_id))
+        if not key_number(blob_id) and (checksums := await stored_checksums(disk, blob)) is None:
+            try:
+                checksums = parse_sidecar(await compute_sidecar(reader, SynchronousRunner(), blob), size, sha256)
+            except BlobDamaged:
+                checksums = Checksums(size, b"")  # no chunk matches
+        return _RemoteReader(CopyReader(reader, checksums), self._network, self._instance_id)
 
     @returns_deferred
     async def delete(self, blob_id: str, size: int | None = None) -> None:
