@@ -356,6 +356,7 @@ def test_lasting_alarms_of_a_cluster(tmp_path):
         script = f'mount --bind {tmp_path}/boot_id /proc/sys/kernel/random/boot_id && exec "$@"'
         other.wrapper = ("unshare", "--mount", "sh", "-c", script, "sh")
         other.start(launcher=(sys.executable, "-m", "tests.support.later_daemon", "1"))
+        eventually(lambda: "clock_skew" in alarms(asked), what="a report of the node that has returned")
         assert alarms(asked) >= {"corruption", "clock_skew", "shared_machine"}
 
 

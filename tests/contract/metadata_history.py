@@ -122,6 +122,7 @@ class HistoryContract(StoreTests):
             metadata=self.store,
             clock=reactor,
             now=self.make.tick,
+            earliest=self.make.tick,
             token_bytes=token_bytes,
         )
         await trace_purge.TracePurge(context, Pacer(reactor, lambda: False)).keep_limit()
