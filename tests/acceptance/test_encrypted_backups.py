@@ -458,7 +458,7 @@ def test_the_rotation_rereads_a_backup_from_before_a_rewrite_only_for_missing_co
         succeeds(copy, "backup", str(backups))
     encryption(copy.start(), "rewrite")
     eventually(lambda: {blob.name[0] for blob in copy.blobs()} == {"2"}, what="the deletion of the old blobs")
-    succeeds(copy, "backup", str(backups))
+    succeeds(copy, "backup", "--keep=4", str(backups))
     _, oldest, before, created = generations(backups)
     read, can_read = [], ContentReader.can_read
     monkeypatch.setattr(ContentReader, "can_read", lambda self, file: read.append(file) or can_read(self, file))

@@ -407,6 +407,6 @@ def test_a_snapshot_without_the_files_of_other_nodes_keeps_the_last_complete_one
     first.terminate()
     put(second.start(), "/0", content(0))
     for _ in range(2):
-        run("backup", site, first, "--keep=1")
+        run("backup", site, first, "--keep=1", status=1)
     run("backup", site, first, "--prune", "--keep=1", "--exclude-s3")
     assert ids(site)[:-1] == [complete]

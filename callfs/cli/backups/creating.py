@@ -327,7 +327,7 @@ async def _back_up_cluster(
         try:
             await jobs.run(connect(config, timeout_seconds=RENEW_SECONDS).post, "/v1/internal/backup-lease", body)
         except DaemonFailure as failure:
-            raise ServiceUnavailable(str(failure)) from None
+            raise ServiceUnavailable(str(failure).removesuffix(".")) from None
 
     backends: dict[str, IBlobBackend] = {}
     if root is not None:
