@@ -16,13 +16,13 @@ from itertools import batched
 from twisted.internet.task import deferLater
 
 from callfs import paths
-from callfs.errors import Conflict, PermissionDenied
+from callfs.errors import CallFSError, Conflict, PermissionDenied
 from callfs.fs import namespace
 from callfs.fs.context import FileContext
 from callfs.fs.history_items import FoundItem, Item, ItemReader
 from callfs.metadata.commands import Purge, PurgeReason
 from callfs.metadata.history.access import access_to_item
-from callfs.metadata.history.items import Kind
+from callfs.metadata.history.items import Kind, retained_of
 from callfs.model import ROOT_USER, Inode, Preconditions, Principal
 from callfs.permissions import Access
 
@@ -93,9 +93,15 @@ async def remove_permanently(
         )
         if versions is None:
             return
-        await purge_versions(context, principal, versions.permitted)
-        late = await _find_late_versions(context, principal, path, inode.is_directory, versions.seen)
-        await purge_versions(context, principal, late.permitted)
+        try:
+            late = await _find_late_versions(context, principal, path, inode.is_directory, versions.seen)
+            await purge_versions(context, principal, [*versions.permitted, *late.permitted])
+        except CallFSError as error:
+            # A repeated request would find no file, so this must not look like an error that a retry mends.
+            raise Conflict(
+                f"{path} was deleted, but some of its versions remain ({error.message}); run 'callfs trash empty' "
+                "with that path"
+            ) from error
         if late.firm or late.denied:
             raise PermissionDenied(
                 f"{path} was deleted, but it was overwritten just before, and you may not delete those versions; "
@@ -116,7 +122,11 @@ async def find_versions(context: FileContext, principal: Principal, path: str, e
     async with aclosing(_scan(context, path, entry.is_directory)) as scan:
         async for item, file in scan:
             found.seen.add(item.hidden_path)
-            if file is not None and paths.is_within(file.path, entry.path):
+            if file is None:  # a live file also lists the versions of a file that it was moved over
+                belongs = not paths.is_hidden(entry.path) and access_to_item(principal, item.place) is not None
+            else:
+                belongs = paths.is_within(file.path, entry.path)
+            if belongs:
                 found.add(principal, item)
     return found
 
@@ -125,10 +135,10 @@ async def _find_late_versions(
     context: FileContext, principal: Principal, path: str, recursive: bool, seen: set[str]
 ) -> Versions:
     """Find the versions that writes have added between :func:`find_versions` and the removal of their files."""
-    found = Versions()
+    found, removed_at = Versions(), context.now()
     async with aclosing(_scan(context, path, recursive)) as scan:
         async for item, file in scan:
-            if item.hidden_path not in seen and _is_gone(file):
+            if item.hidden_path not in seen and item.retained.at <= removed_at and _is_gone(file):
                 found.add(principal, item)
     return found
 
@@ -136,12 +146,22 @@ async def _find_late_versions(
 async def _scan(context: FileContext, path: str, recursive: bool) -> AsyncGenerator[tuple[FoundItem, Inode | None]]:
     """Yield the earlier versions at or below a path, whoever may see them, each with its newest file."""
     reader, count = ItemReader(context.metadata, _EVERYTHING, context.now()), 0
+    if not recursive and not await _has_versions(reader, path):
+        return  # a name that was deleted thousands of times, such as that of a lock file, is slow to scan
     async with aclosing(reader.scan(path, recursive)) as scan:
         async for _, item in scan:
             if item is not None and item.retained.kind is Kind.OVERWRITTEN:
                 yield item, await reader.newest_file(item)
             if (count := count + 1) % _MAX_CACHED_ITEMS == 0:
                 reader.forget(trees=False)
+
+
+async def _has_versions(reader: ItemReader, path: str) -> bool:
+    async with aclosing(reader.indexed_at(path)) as tops:
+        async for top in tops:
+            if retained_of(top).kind is Kind.OVERWRITTEN:
+                return True
+    return False
 
 
 def _is_gone(file: Inode | None) -> bool:

@@ -1,7 +1,8 @@
 """A permanent deletion takes the versions of the deleted files with it, and nothing else."""
 
-from callfs.errors import Conflict, FileNotFound, PermissionDenied, PreconditionFailed
+from callfs.errors import Conflict, FileNotFound, MetadataUnavailable, PermissionDenied, PreconditionFailed
 from callfs.fs import namespace
+from callfs.fs.types import MoveRequest
 from callfs.metadata.history.items import Kind
 from callfs.model import Level, Preconditions
 from tests.fs.test_history import DAY
@@ -37,6 +38,24 @@ class TestRemove(DeletionCase):
         for editor in ("word", "vim", "gedit"):
             await self.save("/team/new", editor.encode(), editor)
         await self.destroy("/team/new")
+        assert await self.left() == []
+
+    async def test_the_versions_of_a_file_that_it_was_moved_over_go_too(self):
+        await self.writes("/team/plan", b"1", b"2")
+        await self.put("/team/draft", b"draft")
+        await self.advance(3600)
+        await self.filesystem.session(ALICE).move(
+            MoveRequest(source="/team/draft", destination="/team/plan", overwrite=True)
+        )
+        assert await self.left() == [b"1", b"2"]
+        await self.destroy("/team/plan")
+        assert await self.left() == []
+
+    async def test_a_failed_purge_says_that_versions_remain(self):
+        await self.writes("/team/f", b"1", b"2")
+        self.store.steps.fail("Purge", MetadataUnavailable("the store is down"))
+        assert "trash empty" in (await self.refused(Conflict, self.destroy("/team/f"))).message
+        await self.filesystem.history.purge(ADMIN, "/team/f")
         assert await self.left() == []
 
     async def test_other_files_of_that_name_keep_their_history(self):
