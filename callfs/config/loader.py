@@ -15,7 +15,7 @@ from callfs.config.scalars import FilePath
 from callfs.config.schema import VALUE_TYPES, Config
 from callfs.config.sources import ConfigurationError, Origin, Problem, RawText, RawValue, UnreadableFile
 from callfs.config.types import Optional
-from callfs.migrations.config import convert_values
+from callfs.migrations.config import convert_values, surviving_doubts
 from callfs.runtime.cores import usable_cores
 from callfs.runtime.memory import memory_limit, usable_memory
 
@@ -74,7 +74,8 @@ def load(
     in_file, file_problems = _values_in_file(path, read_input, notes.append)
     environment = read_environment(environ, cwd, read_input)
     config, sources, problems = assemble(in_file or {}, environment, cwd)
-    values, conversions = convert_values({**(in_file or {}), **environment.values})
+    unconverted = {**(in_file or {}), **environment.values}
+    values, conversions = convert_values(unconverted)
     problems = [*file_problems, *problems]
     if in_file is not None:
         rejected = {problem.key for problem in problems}
@@ -97,7 +98,7 @@ def load(
     config, implied = with_implied(config, sources)
     sources |= implied
     inputs += _required_files(config).values()
-    mistakes = tuple(_doubts(values))
+    mistakes = (*_doubts(values), *surviving_doubts(unconverted))
     warnings = (*environment.warnings, *rule_warnings(config, implied), *mistakes)
     budget = divide(config, usable_cores(), usable_memory())
     doubts = tuple(budget_doubts(config, budget, memory_limit()))

@@ -526,6 +526,8 @@ class NodeService(Service):
     async def _reload_configuration(self) -> None:
         try:
             loaded = self._reload()
+            if mistakes := [each for each in loaded.unit_mistakes if each not in self._loaded.unit_mistakes]:
+                raise StartupError("; ".join(mistakes))
             self._node.encryption.check_reload(loaded.config)
             # Any other reload needs no metadata, so that keys can be changed during an outage.
             if loaded.config.auth.root_user not in (None, self._config.auth.root_user):

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from callfs.config.scalars import Boolean, Duration, FilePath
 from callfs.config.schema import MAX_RETENTION_DAYS, VALUE_TYPES, MetadataStoreConfig
-from callfs.config.sources import ConfigurationError, Origin, Problem, RawValue
+from callfs.config.sources import ConfigurationError, Origin, Problem, RawText, RawValue
 from callfs.config.types import ListOf, Optional, ValueType
 from callfs.runtime.file_status import exists
 
@@ -36,6 +36,7 @@ class Removed(NamedTuple):
 
 
 _INITIAL_KEEP = "metadata_store.initial_keep"
+_PERIOD = Duration(allow_zero=True, max_days=MAX_RETENTION_DAYS, is_long=True)
 
 REMOVED = {
     _INITIAL_KEEP: Removed(
@@ -104,11 +105,18 @@ def surviving_values(values: Values) -> dict[str, object]:
     return {} if keep is None else {"metadata_store.default_keep": keep}
 
 
+def surviving_doubts(values: Values) -> Iterator[str]:
+    """Yield a warning if the source of :func:`surviving_values` may lack a unit or have the wrong one."""
+    if (raw := values.get(_INITIAL_KEEP)) is not None:
+        text = raw.value.text if isinstance(raw.value, RawText) else str(raw.value)
+        if doubt := _PERIOD.doubt(text, MetadataStoreConfig.default_keep):
+            yield f"{_INITIAL_KEEP}: {doubt}"
+
+
 def _initial_keep(values: Values) -> float | None:
     if (raw := values.get(_INITIAL_KEEP)) is not None:
         with suppress(ConfigurationError):
-            kind = Duration(allow_zero=True, max_days=MAX_RETENTION_DAYS, is_long=True)
-            return float(kind.read(_INITIAL_KEEP, raw.value, raw.origin))
+            return float(_PERIOD.read(_INITIAL_KEEP, raw.value, raw.origin))
     return None
 
 

@@ -1,6 +1,7 @@
 """What an operator types on an ordinary day: users, where bytes are, what is wrong, completion."""
 
 import re
+import signal
 import socket
 import subprocess
 import sys
@@ -160,6 +161,13 @@ def test_a_used_store_starts_with_a_probably_wrong_unit_and_an_alarm(daemon: Dae
     daemon.restart()
     assert severities() == []
     assert '"1800s"' in command(daemon, "config", "show").stdout
+
+
+def test_a_reload_refuses_a_probably_wrong_unit(daemon: Daemon) -> None:
+    daemon.write_config({"limits": {"protect_history_for": "6m"}})
+    daemon.signal(signal.SIGHUP)
+    (event,) = eventually(lambda: [each for each in daemon.events() if each.get("event") == "reload_failed"])
+    assert "6m means minutes" in event["problems"]
 
 
 def test_a_new_store_refuses_a_probably_wrong_unit(tmp_path: Path) -> None:

@@ -87,3 +87,8 @@ def test_the_former_period_of_a_new_store_still_reaches_the_root(folder, value, 
     ):
         assert loaded.config.default_keep_seconds == seconds
         assert ["policy set /" in note for note in loaded.conversions] == [True] * has_note
+
+
+def test_the_former_period_of_a_new_store_needs_its_unit_too(folder):
+    (mistake,) = folder.load("metadata_store: {initial_keep: 6m}").unit_mistakes
+    assert mistake.startswith("metadata_store.initial_keep: 6m means minutes")
