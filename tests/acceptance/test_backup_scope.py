@@ -48,6 +48,15 @@ def test_a_backup_has_all_nodes_and_a_stopped_node_saves_itself(site, tmp_path):
     succeeds(first, "backup", "--prune", "--keep=1", site.backups)
 
 
+def test_a_stand_in_does_not_displace_a_backup_of_the_cluster(site):
+    first = site.nodes[0]
+    succeeds(first, "backup", "--keep=2", site.backups)
+    first.terminate()
+    assert command(first, "backup", "--keep=2", site.backups).returncode == 1
+    succeeds(first.start(), "backup", "--keep=2", site.backups)
+    assert kinds(site.backups) == [CLUSTER, "node-1", CLUSTER]
+
+
 def test_a_directory_of_one_node_keeps_its_scope(site):
     first = site.nodes[0]
     without_a_choice(first, site.backups, "--this-node")

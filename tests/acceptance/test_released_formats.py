@@ -128,6 +128,8 @@ def differences(before, now, where=""):
         for key, value in before.items():
             if key == "overwrites" and value == {"value": False, "source": None}:
                 value = {"value": True, "source": "/"}  # the upgrade has given the root its default
+            if key == "warnings":  # backups now include what has moved to S3
+                value = [each for each in value if "drop out of default backups" not in each]
             # The first is the node that responds. The others are gone.
             if key not in ("instance_id", "sharing", "restrict_new_users"):
                 yield from differences(value, now.get(key, "<missing>"), f"{where} {key}")

@@ -17,6 +17,9 @@ UNRELEASED = {
     "attribute :noncurrent-since",
     "attribute :ignored-mode",
     "attribute :limited-at",
+    "field About.is_stand_in",
+    "field About.keep",
+    "field About.undecided",
     "record configured-user/*",
     "record job/history-rules/*",
 }

@@ -42,6 +42,7 @@ from callfs.metadata.interfaces import IMetadataStore
 from callfs.offline.backup import space
 from callfs.offline.backup.cluster import ClusterBackup, LeaseRefused
 from callfs.offline.backup.node import BackupBuilder
+from callfs.offline.backup.unfinished import NoRoom
 from callfs.offline.continuity import Copy
 from callfs.offline.generation import (
     CLUSTER,
@@ -89,6 +90,7 @@ class _Attempts:
 
     def __init__(self, config: Config, store: IMetadataStore, reactor: Any, pool: ThreadPool) -> None:
         self.removed = 0
+        self._measured_bytes = 0
         self._config = config
         self._store = store
         self._reactor = reactor
@@ -110,7 +112,9 @@ class _Attempts:
         if (created := await self._making_room(order)) is not None:
             return created
         directory, root = order.directory.absolute(), self._config.backend.localfs_root_path
-        needed = await self._jobs.run(space.failed_bytes, directory, order.instance_id, root)
+        needed = self._measured_bytes or await self._jobs.run(
+            space.failed_bytes, directory, order.instance_id, root
+        )
         for smaller in smaller_orders(order, self._config):
             if (created := await self._making_room(smaller)) is not None:
                 return replace(created, needed=needed)
@@ -137,6 +141,7 @@ class _Attempts:
             except OSError as error:
                 if not space.is_full_error(error, directory):
                     raise
+                self._measured_bytes = error.needed_bytes if isinstance(error, NoRoom) else 0
             try:
                 own = await self._jobs.run(planned_line, order, await copy_now(), store.store_id)
                 count = await self._jobs.run(prune, config, order, own)

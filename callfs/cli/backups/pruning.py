@@ -114,7 +114,7 @@ def _remove(
     spared: list[Path],
     own: About | None = None,
 ) -> int:
-    has_grown = order.instance_id == CLUSTER and (order.all_nodes is None or is_scheduled(order.directory))
+    has_grown = order.instance_id == CLUSTER and is_scheduled(order.directory)
     removed = prune_backups(
         order.directory,
         order.keep,

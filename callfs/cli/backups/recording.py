@@ -42,6 +42,7 @@ from callfs.offline.generation import (
 from callfs.offline.lines import is_diverged, rivals
 from callfs.offline.reporting import CommandFailed
 from callfs.runtime.clock import system_clock
+from callfs.runtime.file_status import exists
 
 
 class BackupFailed(CommandFailed):
@@ -86,7 +87,7 @@ def record_success(config: Config, generation: Path, inventory: Inventory) -> La
         files_elsewhere=inventory.elsewhere,
         is_scheduled=is_scheduled(generation.parent),
         place=place_of(generation),
-        entries=tuple(name for name in (MANIFEST, METADATA, BLOBS) if os.path.exists(generation / name)),
+        entries=tuple(name for name in (MANIFEST, METADATA, BLOBS) if exists(generation / name)),
         node=config.instance_discovery.instance_id,
     )
     try:

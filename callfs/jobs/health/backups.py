@@ -53,7 +53,7 @@ def check_backups(
             text = f"the last verified backup ({time_text(last.at)}, {last.destination}) no longer exists"
             step = "make a new backup (systemctl start callfs-backup), and find out what has removed this one"
             if last.failure:
-                text += _failure_text(last)
+                text, step = text + _failure_text(last), f"{last.remedy or _CHECK_JOB}; {_AGAIN}"
             return _problem(max_age_seconds, Code.BACKUP_GONE, text, step), whole_at
     return finding, whole_at
 

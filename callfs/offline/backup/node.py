@@ -4,7 +4,7 @@ import os
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from functools import partial
+from functools import cached_property, partial
 from itertools import filterfalse, islice
 from pathlib import Path
 
@@ -17,7 +17,7 @@ from callfs.offline.backup.verify import is_disk_of
 from callfs.offline.blob_tree import BlobTree, Digest, by_digest
 from callfs.offline.catalog import File, FileBlob, Inventory
 from callfs.offline.content import Chunks, ContentReader, ContentUnreadable, RemoteBlobs
-from callfs.offline.generation import BLOBS, IDENTITY
+from callfs.offline.generation import BLOBS, CLUSTER, IDENTITY, history
 from callfs.offline.reporting import CommandFailed
 
 _BUCKET_THREADS = 8
@@ -158,13 +158,16 @@ class BackupBuilder(UnfinishedBackup):
                     else:
                         self.lost += [FileBlob(each.path, each.content) for each in group]
 
+    @cached_property
+    def _with_objects(self) -> list[BlobTree]:
+        """The trees that may have an object. The cluster's backups name them in the same way."""
+        of_cluster = map(self._tree_of, reversed(history(self._directory, CLUSTER)))
+        return [self._prefetched, *self._earlier, *of_cluster]
+
     def _downloads(self) -> Iterator[Download]:
-        inventory, trees = (
-            Inventory(self.unfinished, self._instance_id, self.keys),
-            [self._prefetched, *self._earlier],
-        )
+        inventory = Inventory(self.unfinished, self._instance_id, self.keys)
         for file in filter(inventory.is_only_in_s3, inventory.skim()):
-            if not is_in_any(trees, file.content, self.keys.number):
+            if not is_in_any(self._with_objects, file.content, self.keys.number):
                 yield Download(file.content, is_only_in_s3=True)
 
     def _fetch(self, reader: ContentReader, files: list[File]) -> None:
@@ -179,7 +182,7 @@ class BackupBuilder(UnfinishedBackup):
 
         if not any(damaged_ids(each.inode) for each in files) and self._inherit(digest.id, files[0].content.size):
             return
-        sources = [each.path(digest.id) for each in (self._prefetched, *self._earlier)]
+        sources = [each.path(digest.id) for each in self._with_objects]
         source = self._blobs.add_verified(digest, sources)
         was_damaged = source not in sources[:2] and self._check_previous(digest)
         if source is None:

@@ -9,7 +9,8 @@ neither a backup's key nor new blob IDs matter. A backup whose keys are unavaila
 Only the backups that :func:`callfs.offline.lines.may_expire` leaves to the store take part.
 
 The last complete backup also stays while newer ones omit the content on other nodes or, unless the owner has chosen
-that, the content in S3. A node's backup that stood in for one of the cluster belongs to the cluster's series.
+that, the content in S3. A node's backup that stood in for one of the cluster belongs to the cluster's series,
+but does not take the place of one of its backups.
 """
 
 import heapq
@@ -29,6 +30,7 @@ from callfs.encryption.keys import Keyring
 from callfs.errors import KeysUnusable
 from callfs.metadata.export_format import InodeRecord
 from callfs.metadata.storage.stored import damaged_ids
+from callfs.migrations.backups import undecided_parts
 from callfs.model import INLINE
 from callfs.offline.backup.retention import select_kept
 from callfs.offline.backup.verify import check_origin
@@ -201,7 +203,11 @@ def prune_backups(
         series = {generation: replace(about, periods=periods) for generation, about in series.items()}
     wants_s3 = not (excludes_s3 or list(series.values())[-1].excludes_s3)
     # With tiering, every backup is the last one with some file, so none would ever be removed.
-    excludes_s3 = not wants_s3 or not list(series.values())[-1].includes_s3
+    newest = list(series.values())[-1]
+    is_undecided = "s3" in undecided_parts(newest, instance_id == CLUSTER)
+    excludes_s3 = not wants_s3 or not any(
+        each.includes_s3 for each in (series.values() if is_undecided else [newest])
+    )
 
     surveyed: list[Path] = []
     scanned: dict[Path, Inventory] = {}
@@ -266,6 +272,10 @@ def prune_backups(
     for generation, paths in plan.held.items():
         files = count_text(len(paths), "file")
         report.warn(f"Kept {generation}, because newer backups lack the content of {files}, such as {paths[0]}")
+    if instance_id == CLUSTER and any(each.is_stand_in for each in series.values()):
+        whole = [generation for generation, about in series.items() if not about.is_stand_in]
+        selected = select_kept([series[each] for each in whole], keep, newest.periods) if whole else ()
+        spared = [*spared, *(whole[index] for index in selected)]
     removed = [each for each in plan.removed if each.resolve() not in map(Path.resolve, spared)]
     for generation in removed:
         _remove(generation)

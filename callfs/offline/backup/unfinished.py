@@ -58,6 +58,14 @@ _LOCK = f"{UNFINISHED}.lock"
 """The lock file for a backup in progress. It is outside the directory, which SMB cannot rename with a file open."""
 
 
+class NoRoom(OSError):
+    """A backup's downloads, which need ``needed_bytes``, do not fit on its disk."""
+
+    def __init__(self, directory: Path, needed_bytes: int) -> None:
+        super().__init__(errno.ENOSPC, os.strerror(errno.ENOSPC), str(directory))
+        self.needed_bytes = needed_bytes
+
+
 class UnfinishedBackup:
     """
     The base class of the builders of backups. Its methods block, except the coroutines.
@@ -216,13 +224,13 @@ class UnfinishedBackup:
         """
         Leave out the content that is only in S3 if the disk has no room for all downloads.
 
-        :raises OSError: it has no room for the others either.
+        :raises NoRoom: it has no room for the others either.
         """
         if not os.statvfs(self.unfinished).f_blocks:
             return  # some FUSE file systems report no sizes
         sizes, free = measure(downloads), free_bytes(self.unfinished)
         if sizes.from_disks > free:
-            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(self.unfinished))
+            raise NoRoom(self.unfinished, sizes.from_disks)
         if sizes.from_disks + sizes.from_s3 > free:
             self.includes_s3, self.unsaved_s3_bytes = False, sizes.from_s3
 

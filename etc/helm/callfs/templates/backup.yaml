@@ -99,6 +99,7 @@ spec:
                 - --keep-{{ $period }}={{ . }}
                 {{- end }}
                 {{- end }}
+                - --include-s3
                 {{- if $isStateless }}
                 # The series must not be named after this pod.
                 - --cluster
