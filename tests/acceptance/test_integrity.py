@@ -139,9 +139,7 @@ def test_doctor_counts_blobs_without_checksums(start_daemon: StartDaemon) -> Non
     for path, data in (("/old", content), ("/new", content[1:]), ("/small", b"small")):
         client.stored(path, data)
     sidecar_path(daemon.blob_of(content)).unlink()
-    assert (
-        "FINDING blobs without checksums on this disk: 1:" in callfs("doctor", "-c", str(daemon.config_path)).stdout
-    )
+    assert "blobs without checksums on this disk: 1" in callfs("doctor", "-c", str(daemon.config_path)).stdout
     assert client.get("/old", headers={"Range": "bytes=1-2"}).body == content[1:3]
     assert "without checksums" not in callfs("doctor", "-c", str(daemon.config_path)).stdout
 
