@@ -185,15 +185,20 @@ def without_sidecar(client, bucket, path):
     return key, content, content[:300_000] + os.urandom(32) + content[300_032:]
 
 
-def test_a_bad_range_of_a_blob_without_a_sidecar_is_not_damage(daemon, bucket, alice, home):
-    key, content, damaged = without_sidecar(alice, bucket, path := f"{home}/file")
-    bucket.replace(key, damaged)
-    bad = alice.get(path, headers={"Range": "bytes=300000-300031"}).body
-    bucket.replace(key, content)
-    eventually(lambda: bad in cached_bytes(daemon), what="the bad block")
-    assert alice.content(path) == content
-    eventually(lambda: bad not in cached_bytes(daemon), what="the removal of the bad block")
-    assert "critical" not in {event["level"] for event in daemon.events()}
+def test_a_bad_range_of_a_blob_without_a_sidecar_is_never_sent(start_daemon, own_bucket):
+    node, selected = start_daemon(with_cache(own_bucket.settings())), {"Range": "bytes=300000-300031"}
+    with closing(node.client()) as client:
+        key, content, damaged = without_sidecar(client, own_bucket, "/file")
+        own_bucket.replace(key, damaged)
+        client.get("/file", headers=selected).refused(503, "CONTENT_LOST")
+        own_bucket.replace(key, content)
+
+        def is_served():
+            run(node, "redundancy scrub")
+            return client.get("/file", headers=selected).body == content[300_000:300_032]
+
+        eventually(is_served, within_seconds=60, what="the intact range")
+        assert damaged[300_000:300_032] not in cached_bytes(node)
 
 
 def test_it_is_neither_a_copy_nor_a_source_of_damage(start_daemon, own_bucket):
@@ -210,10 +215,8 @@ def test_it_is_neither_a_copy_nor_a_source_of_damage(start_daemon, own_bucket):
 
         key, _, damaged = without_sidecar(client, own_bucket, "/old")
         own_bucket.replace(key, damaged)
-        with pytest.raises(ConnectionError):
-            client.content("/old")
-    with closing(node.client()) as client:
-        eventually(lambda: client.get("/old", headers={"Range": "bytes=0-9"}).status == 503, what="the mark")
+        client.get("/old").refused(503, "CONTENT_LOST")
+        client.get("/old", headers={"Range": "bytes=0-9"}).refused(503, "CONTENT_LOST")
 
         path = client.stored("/lost", content := os.urandom(SIZES[0]))
         assert client.content(path) == content
