@@ -13,6 +13,7 @@ from benchmarks import (
     cluster,
     customers,
     deep_trees,
+    default_history,
     distant_clients,
     distant_uploads,
     encryption,
@@ -125,6 +126,9 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "trash": history.measure_trees,
     "rename": history.measure_renames,
     "purge": history.measure_purges,
+    "history-overwrites": default_history.measure_overwrites,
+    "history-churn": default_history.measure_churn,
+    "history-versions": default_history.measure_many_versions,
     "memory": memory.measure,
     "memory-bucket": small_machines.measure_slow_uploads,
     "memory-limit": small_machines.measure_limit,
@@ -182,7 +186,10 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "released": released.measure,
     "released-stores": released.measure_stores,
 }
-_GROUPS = {group: [name for name in _BENCHMARKS if name.startswith(f"{group}-")] for group in ("sftp", "overload")}
+_GROUPS = {
+    group: [name for name in _BENCHMARKS if name.startswith(f"{group}-")]
+    for group in ("sftp", "overload", "history")
+}
 """The names that select several benchmarks."""
 
 

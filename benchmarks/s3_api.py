@@ -62,7 +62,8 @@ class S3Server(Server):
         return f"{method} {target} HTTP/1.1\r\nHost: {self.host}:{self.port}\r\n{signed}\r\n".encode()
 
 
-def _digests(chunks: Iterable[bytes], with_crc: bool = True) -> str:
+def payload_digests(chunks: Iterable[bytes], with_crc: bool = True) -> str:
+    """Return the headers with which boto3 sends the digests of a body."""
     sha256, crc = hashlib.sha256(), 0
     for chunk in chunks:
         sha256.update(chunk)
@@ -130,7 +131,7 @@ def _cost(subject: Api, requests: list[bytes], seconds: float) -> float:
 
 
 def _put_cost(subject: Api, seconds: float) -> float:
-    headers = f"Content-Length: {len(_SMALL)}\r\n{_digests([_SMALL]) if subject.is_s3 else ''}"
+    headers = f"Content-Length: {len(_SMALL)}\r\n{payload_digests([_SMALL]) if subject.is_s3 else ''}"
     prefix, count = f"{subject.bucket}/written/{time.time_ns()}", int(_MAX_PUT_RATE * seconds)
     requests = [subject.server.head("PUT", f"{prefix}/{number}", headers) + _SMALL for number in range(count)]
     return _cost(subject, requests, seconds)
@@ -158,7 +159,9 @@ def measure_small(directory: Path, scale: Scale) -> Iterator[Figure]:
     with _subjects(directory) as (_, subjects):
         for subject in subjects.values():
             for number in range(_FILES if subject.is_s3 else 0):
-                send_request(subject.server, "PUT", f"{subject.bucket}/read/{number}", _SMALL, _digests([_SMALL]))
+                send_request(
+                    subject.server, "PUT", f"{subject.bucket}/read/{number}", _SMALL, payload_digests([_SMALL])
+                )
         for name, send in (("GET", get), ("PUT", put)):
             measures: dict[str, Callable[[], float]] = {key: partial(send, each) for key, each in subjects.items()}
             yield from _figures(f"CPU per 1 KiB {name}", "us", scale.load_rounds, measures)
@@ -167,7 +170,7 @@ def measure_small(directory: Path, scale: Scale) -> Iterator[Figure]:
 def measure_large(directory: Path, scale: Scale) -> Iterator[Figure]:
     """Measure large transfers, and the daemon's memory use during them."""
     source = make_source(directory / "source", scale.large_bytes)
-    whole, of_parts = _digests(_parts(source)), [_digests([part]) for part in _parts(source)]
+    whole, of_parts = payload_digests(_parts(source)), [payload_digests([part]) for part in _parts(source)]
 
     def put(subject: Api, in_parts: bool = False) -> float:
         target = f"{subject.bucket}/large"
@@ -221,7 +224,7 @@ def upload_in_parts(server: Server, target: str, source: Path, digests: list[str
     with ThreadPoolExecutor(_PARALLEL_PARTS) as threads:
         parts = "".join(threads.map(send_part, range(1, source.stat().st_size // _PART_BYTES + 1)))
     body = f"<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>".encode()
-    completed = send_request(server, "POST", f"{target}?uploadId={upload_id}", body, _digests([body], False))
+    completed = send_request(server, "POST", f"{target}?uploadId={upload_id}", body, payload_digests([body], False))
     _field("<ETag>(.*)</ETag>", completed)
     return source.stat().st_size / (time.perf_counter() - started)
 
@@ -258,7 +261,7 @@ def measure_listings(directory: Path, scale: Scale) -> Iterator[Figure]:
         ours, rounds = subjects.pop("S3").server, 10 * scale.rounds
         servers = {"S3": ours} | {name: each.server for name, each in subjects.items() if each.is_s3}
         for server, number in itertools.product(servers.values(), range(PAGE)):
-            send_request(server, "PUT", f"/bucket/{number:06}", _SMALL, _digests([_SMALL]))
+            send_request(server, "PUT", f"/bucket/{number:06}", _SMALL, payload_digests([_SMALL]))
         # The background jobs first catch up with the files that were added while the daemon was stopped.
         eventually(partial(_is_idle, node.pid), within_seconds=900, what="an idle daemon")
         middle = partial(page, ours, f"/large?list-type=2&start-after={count // 2:06}")

@@ -247,19 +247,23 @@ class Daemon:
         """Whether the process is there."""
         return self.process is not None and self.process.poll() is None
 
+    def overrides(self) -> dict[str, str]:
+        """Return the variables that replace defaults which its settings leave alone."""
+        alone = {} if "workers" in self.settings["server"] else ONE_PROCESS
+        history = {} if "initial_keep" in self.settings["metadata_store"] else WITHOUT_HISTORY
+        return alone | history
+
     def launch(self, *, launcher: Sequence[str] | None = None) -> Daemon:
         """Start the process and don't wait for anything."""
         assert not self.running
         command = [*self.wrapper, *(launcher or self.launcher), "-c", str(self.config_path)]
-        alone = {} if "workers" in self.settings["server"] else ONE_PROCESS
-        history = {} if "initial_keep" in self.settings["metadata_store"] else WITHOUT_HISTORY
         with self.log_path.open("ab") as log:
             self.process = begin(
                 command,
                 stdout=log.fileno(),
                 stderr=log.fileno(),
                 folder=self.folder,
-                environment=child_environment({**alone, **history, **self.environment}),
+                environment=child_environment(self.overrides() | self.environment),
                 fresh=self.fresh,
             )
         return self
