@@ -293,6 +293,11 @@ def test_an_inline_file_that_is_marked_as_lost(start_daemon, backups):
         assert (done.returncode, "/bad" in done.stdout + done.stderr) == (1, True), done.stderr
     succeeds(new.start(), "restore", intact, "--path", "/bad")
     assert (new.client().content("/bad"), is_marked(new)) == (b"bad", False)
+    eventually(
+        lambda: not any(map(damaged_ids, Snapshot(new.database).inodes.values())),
+        within_seconds=30,
+        what="the replaced version's repair",
+    )
     succeeds(new, "fsck")
     node.terminate()
     overwrite(node.database, page)
