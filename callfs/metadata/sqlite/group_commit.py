@@ -30,6 +30,8 @@ it instead of extending it, which makes their fsync much faster.
 """
 _RESTART_AFTER_FRAMES = 16_384
 _OVERWRITE_ATTEMPTS = 3
+_KEPT_RESERVE_BYTES = 2 << 20
+"""The part of the reserve that only the commands which add nothing may use."""
 _INCREMENT_COMMIT_COUNTER = "UPDATE store SET settled = settled + 1"
 _DATA_VERSION = "PRAGMA data_version"
 """Returns a value that changes whenever another connection has committed."""
@@ -309,9 +311,25 @@ class GroupCommit:
         changes = self._connection.total_changes - self._changes_at_checkpoint
         is_due = changes >= _CHECKPOINT_AFTER_CHANGES or self._commits_since_checkpoint >= _CHECKPOINT_AFTER_COMMITS
         if self.is_full or is_due:
-            self._checkpoint()
+            while self._checkpoint() and self._release_for_free_pages():
+                pass
 
-    def _checkpoint(self) -> None:
+    def _release_for_free_pages(self) -> bool:
+        """
+        Release a step of the reserve if only a checkpoint keeps additions from using the free pages.
+
+        The log can hold pages beyond the end of the database file. It cannot restart until the file has grown.
+        """
+        reserve = self._disk.reserve
+        return (
+            self.is_full
+            and reserve.held_bytes > _KEPT_RESERVE_BYTES
+            and self._has_free_pages()
+            and reserve.release()
+        )
+
+    def _checkpoint(self) -> bool:
+        """Checkpoint the log, and return whether that failed for lack of space."""
         self._changes_at_checkpoint = self._connection.total_changes
         self._commits_since_checkpoint = 0
         try:
@@ -322,6 +340,8 @@ class GroupCommit:
         except sqlite3.Error as error:
             if not self.is_full:
                 self._report(error)
+            return self._disk.is_full(error)
+        return False
 
 
 def _raise_environmental(error: Exception) -> None:

@@ -56,6 +56,22 @@ await store.apply(make.create("/after"))
 print(await store.verify())
 """
 
+FREE_PAGES_ONLY_IN_THE_LOG = """
+import sqlite3
+from callfs.errors import InsufficientStorage
+other = sqlite3.connect(sys.argv[1], isolation_level=None)
+other.executescript("CREATE TABLE deleted AS SELECT zeroblob(1500000); DROP TABLE deleted")
+ballast = open(os.path.join(os.path.dirname(sys.argv[1]), "ballast"), "wb")
+status = os.fstatvfs(ballast.fileno())
+os.posix_fallocate(ballast.fileno(), 0, status.f_bavail * status.f_frsize)
+try:
+    await store.apply(make.create("/first"))
+except InsufficientStorage:
+    await store.apply(make.create("/first"))
+print([inode.path for inode in await store.walk("/")])
+print(await store.verify())
+"""
+
 REMOVALS_ON_A_FULL_DISK = """
 for number in range(400):
     await store.apply(make.create(f"/x/{number}"))
@@ -173,6 +189,13 @@ class FullDiskTests(SqliteBinding, TestCase):
         self.addCleanup(disk.close)
         process = run_store(disk.folder / "callfs.sqlite3", REMOVALS_ON_A_FULL_DISK, wrapper=disk.wrapper)
         assert process.stdout.splitlines() == ["['/d']", "[]"], process.stderr
+
+    async def test_free_pages_that_only_the_log_has(self) -> None:
+        """New files can use them on a full disk, although the database file must grow before the log restarts."""
+        disk = SmallDisk(self.folder(), 32 * 1024 * 1024)
+        self.addCleanup(disk.close)
+        process = run_store(disk.folder / "callfs.sqlite3", FREE_PAGES_ONLY_IN_THE_LOG, wrapper=disk.wrapper)
+        assert process.stdout.splitlines() == ["['/first']", "[]"], process.stderr
 
     async def test_removals_never_fail(self) -> None:
         """While another program takes every free byte at once, each removal succeeds, also after a restart."""
