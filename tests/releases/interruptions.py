@@ -98,6 +98,15 @@ class Work(Scenario):
         self.run("encryption", "enable", "--saved-copy", key_file)
         self.run("encryption", "rewrite")
 
+    def add_acknowledged_loss(self):
+        """Add the record of a file that was given up as lost, and end the alarm about it."""
+        before = set(self.node.blobs())
+        self.alice.write("/lost.bin", b"lost" * 30)
+        (blob,) = set(self.node.blobs()) - before
+        blob.unlink()
+        self.run("repair", "--deep", "--no-backup", "--remove-lost")
+        self.admin.acknowledge_alarm("lost_purge")
+
     def add_damage(self):
         """Add a file whose only blob is corrupt, the alarm about it, and a notification that was rejected."""
         before = set(self.node.blobs())
@@ -276,6 +285,7 @@ def _record_raft(output):
         work.controls.run("sweep_localfs", "sweep_localfs")
         work.run_until("PurgeLinks", "links")
         add_laptops(work, directory / "laptops")
+        work.add_acknowledged_loss()
         work.add_quota_history()
         work.add_takeovers()
         work.add_postponed_expiry()
