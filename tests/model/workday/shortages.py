@@ -108,7 +108,10 @@ def save_in_a_burst(office):
     """Save one file far more often than there is room for. No save may be refused."""
     user, (file,) = _new_files(office, 1)
     protocol, versions = office.pick(["rest", "dav", "sftp"]), [file.content]
-    with office.pick([_full_disk, _full_quota])(office, user):
+    shortage = office.pick([_full_disk, _full_quota])
+    with shortage(office, user):
+        if shortage is _full_quota:
+            office.skip(recovery.OVER_A_DAY)  # until then, a new quota does not even thin
         for _ in range(_MAX_ROUNDS):
             assert _try_write(office, user, file, protocol), "rule 4: a burst has blocked its user"
             versions.append(file.content)
