@@ -42,11 +42,11 @@ class TestQuotas(HistoryCase):
     async def test_ordinary_history_does_not_count(self):
         await self.limit("/q", bytes=100)
         for _ in range(2):
-            await self.write("/q/d/f", 100, DAVE)
-            await self.write("/q/d/f", 100, DAVE)
+            await self.write("/q/d/f", 50, DAVE)
+            await self.write("/q/d/f", 50, DAVE)
             await self.remove("/q/d", DAVE)
             assert await self.usage.space(DAVE, "/") == await self.usage.space(ALICE, "/q") == (100, 0)
-        assert (await self.usage.of_user(DAVE, "dave")).history == HistoryTotals(Totals(4, 400))
+        assert (await self.usage.of_user(DAVE, "dave")).history == HistoryTotals(Totals(4, 200))
 
     async def test_a_tree_does_not_count_while_it_is_transferred(self):
         for name in "abcde":

@@ -35,7 +35,6 @@ from callfs.fs.users import Users
 from callfs.fs.write.spec import Source, WriteSpec
 from callfs.jobs.guarded_store import guarded_store
 from callfs.jobs.purge.held_retention import RetentionGuard
-from callfs.jobs.purge.space_requests import Verdict
 from callfs.jobs.rewinds.watch import RewindGuard
 from callfs.locks.interfaces import ILease, ILockService
 from callfs.locks.local import LocalLocks
@@ -606,7 +605,7 @@ class EngineCase(TestCase):
         return guarded_store(
             store,
             retention=RetentionGuard(NodeClock(self.now)),
-            space=unguarded.space_requests(lambda _: succeed(Verdict.REFUSED.value), self.clock, HOUR_SECONDS),
+            space=unguarded.space_requests(unguarded.free_no_space, self.clock, HOUR_SECONDS),
             rewinds=RewindGuard(lambda: None, lambda: succeed(True), self.now),
         )
 

@@ -6,6 +6,7 @@ The product has no such defaults, so that it cannot lose a guard by omitting an 
 
 from functools import partial
 
+from msgspec import msgpack
 from twisted.internet import reactor
 from twisted.internet.defer import succeed
 from twisted.internet.task import Clock
@@ -22,7 +23,7 @@ from callfs.jobs.heartbeat import Heartbeat
 from callfs.jobs.maintenance.janitor import Janitor
 from callfs.jobs.maintenance.orphans import Sweep
 from callfs.jobs.purge.early_purge import EarlyPurge
-from callfs.jobs.purge.space_requests import SpaceRequests
+from callfs.jobs.purge.space_requests import Resource, SpaceRequest, SpaceRequests, Verdict
 from callfs.metadata.export.copy_store import export_metadata as _export_metadata
 from callfs.metadata.history.policy import MAX_KEEP
 from callfs.metadata.raft.state_machine import MetadataState
@@ -81,6 +82,12 @@ def janitor(**parts):
 
 def sweep(kind=Sweep, **parts):
     return kind(**{"earliest": parts["now"], "alarms": Alarms()} | parts)
+
+
+def free_no_space(request):
+    """Stand in for the early purge of a store that has its headroom, but nothing to purge."""
+    is_check = msgpack.decode(request, type=SpaceRequest).resource is Resource.HEADROOM_CHECK
+    return succeed((Verdict.GRANTED if is_check else Verdict.REFUSED).value)
 
 
 def space_requests(request, clock, timeout_seconds):

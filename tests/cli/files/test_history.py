@@ -179,7 +179,7 @@ def test_a_rollback_names_what_was_deleted_permanently(run, files, kept):
 
 
 def test_a_rollback_warns_if_overwrites_were_not_kept(run, files, home):
-    run("policy", "set", home, "--keep", "1d")
+    run("policy", "set", home, "--keep", "1d", "--no-overwrites")
     files.write(f"{home}/a", b"good")
     time = datetime.now(UTC).isoformat()
     files.write(f"{home}/a", b"bad")
