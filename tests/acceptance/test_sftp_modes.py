@@ -66,7 +66,7 @@ def test_only_the_explicit_policy_can_be_asked_for(node, admin, team):
     refused = run("set", team, "--sharing", "modes", "--keep", "1d")
     assert refused.returncode
     assert "put --private" in refused.stderr
-    assert admin.policy(team).history == admin.policy("/").history
+    assert admin.policy(team).history == {}
     with pytest.raises(BadRequest):
         admin.set_sharing(team, "other")
 

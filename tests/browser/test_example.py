@@ -332,7 +332,6 @@ def contents(directory):
 
 def fill_every_limit(page, example, manager):
     """Use up a customer's unfinished uploads, files and bytes, and overflow their history."""
-    manager.set_policy("/home/app/mallory", quota={"bytes": 3_000_000, "files": 110})
     with closing(http.Client(("127.0.0.1", example.node_port), None)) as client:
 
         def token(route):
@@ -378,6 +377,8 @@ def test_a_customer_from_signing_up_to_erasure(blank, example, files, tmp_path):
     assert (started.value.suggested_filename, started.value.path().read_bytes()) == (name, report)
 
     with Client(example.node_url, (example.data / "manage-key").read_text()) as manager:
+        manager.mkdir("/home/app/mallory")  # once it is in use, a lower limit has a day of grace
+        manager.set_policy("/home/app/mallory", quota={"bytes": 3_000_000, "files": 110})
         with page.context.browser.new_page() as other:
             fill_every_limit(sign_up(other, example, "mallory"), example, manager)
         assert manager.usage("/home/app/eve").history.files == 2

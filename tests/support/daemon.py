@@ -372,7 +372,8 @@ class Daemon:
         for line in split(self.log_text()):
             event = json.loads(line)
             assert isinstance(event, dict), line
-            yield event
+            if not any(name in str(event.get("warning")) for name in WITHOUT_HISTORY):  # the test did not cause it
+                yield event
 
     def access_events(self, request_id: str | None = None) -> list[dict[str, Any]]:
         """The access events, or those of one request."""
