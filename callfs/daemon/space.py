@@ -68,6 +68,10 @@ class _BlobDisk:
         """Return the space that the background purge keeps free."""
         return self.jobs.run(lambda: self.space.reclaimer.low_bytes(shutil.disk_usage(self.space.directory).total))
 
+    def total_bytes(self) -> Deferred[int]:
+        """Return the size of the disk."""
+        return self.jobs.run(lambda: shutil.disk_usage(self.space.directory).total)
+
     def measure(self) -> Deferred[tuple[int, int]]:
         """See :meth:`FreeSpace.measure`. The read cache's space counts as free."""
 

@@ -48,7 +48,6 @@ Key                              Exported  Value
 
 import hashlib
 from collections.abc import AsyncIterator, Awaitable, Sequence
-from dataclasses import dataclass
 from typing import Protocol
 
 import msgspec
@@ -157,8 +156,7 @@ class _Store(Protocol):
     def records(self, start: str, end: str, limit: int = ..., reverse: bool = ...) -> Awaitable[Sequence[Row]]: ...
 
 
-@dataclass(frozen=True, slots=True)
-class Stored[V]:
+class Stored[V](msgspec.Struct, frozen=True):
     """
     A record as it was read.
 

@@ -60,6 +60,9 @@ class Disk:
     def low_bytes(self):
         return succeed(self.low)
 
+    def total_bytes(self):
+        return succeed(self.size)
+
     def is_holding(self):
         return succeed(self.has_backup)
 

@@ -28,6 +28,9 @@ class _Space:
     def low_bytes(self):
         return succeed(0)
 
+    def total_bytes(self):
+        return succeed(_CAPACITY)
+
     def measure(self):
         return succeed((_CAPACITY - sum(map(len, self._disk.contents().values())), 0))
 

@@ -265,6 +265,7 @@ class Ledger:
     async def _prefetch_changes(self, changes: Sequence[Change]) -> None:
         """Read the records that changes need if their directories are live, as most are."""
         kinds: dict[str, RecordKind[Any]] = {}
+        writers: set[tuple[str, str]] = set()
         for change in changes:
             if change.is_directory and change.before is not None:
                 kinds[change.inode_id] = DIRECTORIES
@@ -272,9 +273,10 @@ class Ledger:
             for state in filter(None, (change.before, change.after)):
                 kinds[state.parent_id] = DIRECTORIES
                 if self.has_users and not change.is_directory:
-                    account = user_account(state.writer or state.owner)
-                    kinds[account] = USERS
-                    kinds[member_name(_likely_group(state.parent_id), account)] = TOTALS
+                    writers.add((state.parent_id, state.writer or state.owner))
+        for directory_id, user in sorted(writers):
+            kinds[account := user_account(user)] = USERS
+            kinds[member_name(_likely_group(directory_id), account)] = TOTALS
         for change in changes:
             if change.kind is ChangeKind.CREATE:
                 kinds.pop(change.inode_id, None)

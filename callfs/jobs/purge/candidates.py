@@ -57,6 +57,8 @@ _SURELY_SETTLED = microseconds(600)
 _TRACE_BYTES = 1024
 """An estimate of the named trace that a thinned version leaves in the metadata store."""
 _PAGE_SIZE = 200
+_FIRST_PAGE_SIZE = 16
+"""A purge for one write needs few items, but every item of a page is judged and has its blobs examined."""
 _SEARCH_FRACTION = MAX_WAIT_FRACTION / 2
 """The part of ``server.file_op_timeout`` for which a write searches for surplus. The purge needs the rest."""
 _MIN_SEARCH_FRACTION = 0.02
@@ -472,7 +474,9 @@ class Candidates:
         """Yield the entries that a scan has not visited yet, and record each in the scan."""
         context, after = self._context, scan.after
         settled_at = context.now() - _SETTLED
-        while items := await self._timed(partial(self._list_items, after, _PAGE_SIZE)):
+        page_size = _FIRST_PAGE_SIZE
+        while items := await self._timed(partial(self._list_items, after, page_size)):
+            page_size = min(4 * page_size, _PAGE_SIZE)
             for item, item_counts, item_shared in await self._timed(partial(self._judge, scan, items)):
                 previous, after, retained_at = after, name(item.path), retained_of(item).at
                 if retained_at > until_at:
@@ -503,9 +507,18 @@ class Candidates:
     ) -> Iterable[tuple[Inode, bool, int]]:
         """Return each item, or each entry of one, with whether it counts in a scan and with its shared space."""
         self._rules.remember(page if item else ())
+        if item is None and self._is_recent(page[0]) and not any(map(self._may_weigh, page)):
+            return [(each, True, 0) for each in page]  # the verdict would change nothing
         counting = {each.id: each for each in page if await self._counts(scan, item or each, each)}
         shared = dict(zip(counting, await self._find_shared([*counting.values()]), strict=True))
         return [(each, each.id in counting, shared.get(each.id, 0)) for each in page]
+
+    def _is_recent(self, item: Inode) -> bool:
+        """Return whether an item is too young for later scans to skip it."""
+        return retained_of(item).at >= self._context.now() - _SURELY_SETTLED
+
+    def _may_weigh(self, item: Inode) -> bool:
+        return item.is_directory or self._weigh(item) > 0
 
     async def _counts(self, scan: _Scan, item: Inode, inode: Inode) -> bool:
         return scan.weighs_all or await self._rules.gives_way(item, inode)

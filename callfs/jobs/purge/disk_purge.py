@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Mapping, Sequence
 from functools import partial
 from typing import Protocol
 
-from callfs.jobs.health.refusals import report_room
+from callfs.jobs.health.refusals import NEARLY_FULL, report_room
 from callfs.jobs.purge.candidates import MAX_REFUSAL_AGE_SECONDS, Candidates
 from callfs.jobs.purge.collector import Collector, Missing
 from callfs.jobs.purge.evacuation import Evacuation
@@ -38,6 +38,9 @@ class LocalSpace(Protocol):
 
     def low_bytes(self) -> Awaitable[int]:
         """Return the space that the background purge keeps free."""
+
+    def total_bytes(self) -> Awaitable[int]:
+        """Return the size of the disk."""
 
     def measure(self) -> Awaitable[tuple[int, int]]:
         """Return the free bytes that are not reserved, and a running total of the space that uploads took."""
@@ -145,10 +148,17 @@ class DiskPurge:
     async def count(self) -> None:
         """Update the weight of the candidates, and warn if the other history will soon cause refusals."""
         self.candidates.refresh()
-        while (protected := await self._pacer.step(self.candidates.count_protected)) is None:
+        while not await self._pacer.step(self.candidates.count):
             pass
-        available = self.candidates.weight - await self._missing(self.min_free_bytes)
-        report_room(self._context, "disk", 0 if self.is_sparing else protected, available)
+        protected: int | None = 0
+        # With more room than this, not even a disk full of history would cause the warning.
+        if not self.is_sparing and await self._available() < (1 - NEARLY_FULL) * await self._disk.total_bytes():
+            while (protected := await self._pacer.step(self.candidates.count_protected)) is None:
+                pass
+        report_room(self._context, "disk", protected or 0, await self._available())
+
+    async def _available(self) -> int:
+        return self.candidates.weight - await self._missing(self.min_free_bytes)
 
     async def is_backup_running(self) -> bool:
         """Return whether deleting blobs frees no space because of a backup."""

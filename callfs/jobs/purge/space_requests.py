@@ -210,7 +210,10 @@ class SpaceRequests:
 
     @returns_deferred
     async def _check_headroom(self, reclaims: bool) -> None:
+        if self._headroom_until_seconds > -math.inf:  # while one write asks, the others rely on the last answer
+            self._headroom_until_seconds = self._clock.seconds() + _HEADROOM_SECONDS
         if not await self._ask(Resource.HEADROOM_CHECK, 0, if_late=True):
+            self._headroom_until_seconds = -math.inf
             if not reclaims:
                 raise AdmissionRequired("the metadata store is nearly full")
             await self._ask(Resource.HEADROOM, 0, if_late=True)
