@@ -5,6 +5,7 @@ A blob is created in three steps: *stage*, *write* and *commit*. It is invisible
 the commit. After the commit it is durable and never changes.
 """
 
+import enum
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from typing import Protocol
 
@@ -17,6 +18,16 @@ from callfs.backends.sidecars import Checksums
 from callfs.errors import PeerUnavailable
 from callfs.model import ByteRange
 from callfs.runtime.downloads import Suspension
+
+
+class Reservation(enum.Enum):
+    """How to reserve the declared size of an upload."""
+
+    IF_HARMLESS = enum.auto()
+    """In full, unless that would start a purge of the history."""
+    IN_FULL = enum.auto()
+    IN_STEPS = enum.auto()
+    """Only as the data arrives."""
 
 
 class Hasher(Protocol):

@@ -178,7 +178,7 @@ def build_space_guards(
     )
     return requests, Reclaimer(
         attempts=partial(requests.attempts, Resource.DISK),
-        should_reserve_in_steps=requests.should_reserve_in_steps,
+        ways_to_reserve=requests.ways_to_reserve,
         low_bytes=partial(disk_low_bytes, config.server),
         reclaimable_bytes=lambda: reclaimable(b"").addCallback(_parse_sizes),
     )

@@ -6,6 +6,8 @@ import pytest
 from twisted.internet import reactor, task
 from twisted.internet.defer import Deferred, fail, succeed
 
+from callfs.backends.interfaces import Reservation
+from callfs.backends.localfs.disk import NO_RECLAIMER, FreeSpace
 from callfs.config.schema import ServerConfig
 from callfs.daemon.space import disk_low_bytes, store_low_bytes
 from callfs.errors import InsufficientStorage, MetadataUnavailable, PermissionDenied, ServiceUnavailable
@@ -192,7 +194,7 @@ class TestWithoutHistory(PostgresBinding, EngineCase):
         await purge._run()
         assert purge.reclaimable_bytes == 3 * FILE
         self.requests = unguarded.space_requests(purge.handle, reactor, 60)
-        assert await self.requests.should_reserve_in_steps(2 * FILE)
+        assert await self.requests.ways_to_reserve(2 * FILE) == (Reservation.IN_STEPS,)
         assert not await PurgeCase.ask(self, Resource.DISK, 4 * FILE)
         assert set(await self.blob_ids()) == set(versions)
         assert await PurgeCase.ask(self, Resource.DISK, 2 * FILE)
@@ -217,10 +219,22 @@ class TestDisk(PurgeCase):
         blob_id = await self.delay_garbage(FILE)
         await self.disk.leave(MIB)
         assert not await self.ask(Resource.DISK, MIB)
-        assert await self.requests.should_reserve_in_steps(11 * FILE)
+        assert await self.requests.ways_to_reserve(11 * FILE) == (Reservation.IN_STEPS,)
         assert blob_id in await self.blob_ids()
         assert await self.ask(Resource.DISK, FILE)
         assert await self.items() == 10
+
+    async def test_an_upload_whose_space_another_takes_first_is_not_refused(self):
+        await self.disk.leave(MIB + FILE)  # the history has not been counted yet
+        reclaimer = replace(NO_RECLAIMER, ways_to_reserve=self.requests.ways_to_reserve)
+        full, tried = FreeSpace(".", 1 << 62, reclaimer), []
+
+        async def create(reservation):
+            full.reserve_declared(FILE, reservation)
+            tried.append(reservation)
+
+        await full.admit(FILE, create)
+        assert tried == [Reservation.IN_STEPS]
 
     async def test_nothing_is_purged_if_writes_would_still_be_refused(self):
         await self.disk.leave(0)

@@ -1,10 +1,9 @@
 """Free space accounting and error translation for the local disk."""
 
-import enum
 import errno
 import os
 import threading
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -12,7 +11,7 @@ from pathlib import Path
 from twisted.internet.defer import succeed
 from twisted.logger import Logger
 
-from callfs.backends.interfaces import DiskReadFailed, OutOfResources, ReadDenied
+from callfs.backends.interfaces import DiskReadFailed, OutOfResources, ReadDenied, Reservation
 from callfs.backends.localfs.reservations import ReservationTable
 from callfs.errors import CallFSError, InsufficientStorage, InternalError, PayloadTooLarge, PeerUnavailable
 from callfs.runtime.disk_space import describe_free_space, free_bytes, is_disk_full_error
@@ -42,16 +41,6 @@ class _DeclarationRefused(InsufficientStorage):
     """A declared size could not be reserved. No space is reclaimed for it."""
 
 
-class Reservation(enum.Enum):
-    """How to reserve the declared size of an upload."""
-
-    IF_HARMLESS = enum.auto()
-    """In full, unless that would start a purge of the history."""
-    IN_FULL = enum.auto()
-    IN_STEPS = enum.auto()
-    """Only as the data arrives."""
-
-
 def no_space_error() -> InsufficientStorage:
     """Return the error that a client receives when the disk is full."""
     return InsufficientStorage(_NO_SPACE_MESSAGE)
@@ -64,13 +53,13 @@ class Reclaimer:
 
     :param attempts: frees space for a number of bytes, and yields each time that they should fit. It ends if they
         cannot fit.
-    :param should_reserve_in_steps: returns whether a declared size can fit, but only by displacing history.
+    :param ways_to_reserve: returns the reservations to try for a declared size that would use up the margin.
     :param low_bytes: returns the free space below which history is purged, given the size of the file system.
     :param reclaimable_bytes: returns the space that the read cache and the ordinary history give up for a write.
     """
 
-    attempts: Callable[[int], AsyncIterator[None]]
-    should_reserve_in_steps: Callable[[int], Awaitable[bool]]
+    attempts: Callable[[int], AsyncIterator[object]]
+    ways_to_reserve: Callable[[int], Awaitable[Sequence[Reservation]]]
     low_bytes: Callable[[int], int]
     reclaimable_bytes: Callable[[], Awaitable[tuple[int, int]]]
 
@@ -82,7 +71,7 @@ async def _no_attempts(_wanted_bytes: int) -> AsyncIterator[None]:
 
 NO_RECLAIMER = Reclaimer(
     attempts=_no_attempts,
-    should_reserve_in_steps=lambda _: succeed(False),
+    ways_to_reserve=lambda _: succeed([Reservation.IN_FULL]),
     low_bytes=lambda _: 0,
     reclaimable_bytes=lambda: succeed((0, 0)),
 )
@@ -166,9 +155,9 @@ class FreeSpace:
         """
         with suppress(_DeclarationRefused):
             return await create(Reservation.IF_HARMLESS)
-        in_steps = await self.reclaimer.should_reserve_in_steps(declared_bytes)
-        with suppress(_DeclarationRefused):
-            return await create(Reservation.IN_STEPS if in_steps else Reservation.IN_FULL)
+        for reservation in await self.reclaimer.ways_to_reserve(declared_bytes):
+            with suppress(_DeclarationRefused):
+                return await create(reservation)
         raise no_space_error()
 
     async def retry[T](self, refusal: ReservationRefused, step: Callable[[], Awaitable[T]]) -> T:

@@ -15,8 +15,8 @@ import threading
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from callfs.backends.interfaces import CommittedBlob, Hasher
-from callfs.backends.localfs.disk import Reservation, ReservationRefused
+from callfs.backends.interfaces import CommittedBlob, Hasher, Reservation
+from callfs.backends.localfs.disk import ReservationRefused
 from callfs.backends.localfs.labels import write_label
 from callfs.backends.localfs.sidecar_files import write_sidecar
 from callfs.backends.localfs.staged_file import Disk

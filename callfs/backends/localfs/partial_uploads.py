@@ -10,8 +10,15 @@ from twisted.internet.defer import Deferred, DeferredLock, succeed
 from twisted.logger import Logger
 from zope.interface import implementer
 
-from callfs.backends.interfaces import CommittedBlob, Hasher, IPartialUpload, IPartialUploadStore, WriteNext
-from callfs.backends.localfs.disk import Reservation, ReservationRefused
+from callfs.backends.interfaces import (
+    CommittedBlob,
+    Hasher,
+    IPartialUpload,
+    IPartialUploadStore,
+    Reservation,
+    WriteNext,
+)
+from callfs.backends.localfs.disk import ReservationRefused
 from callfs.backends.localfs.labels import current_file
 from callfs.backends.localfs.partial_file import PartialFile
 from callfs.backends.localfs.staged_file import Disk

@@ -4,8 +4,8 @@ import contextlib
 import os
 from collections.abc import Callable, Mapping, Sequence
 
-from callfs.backends.interfaces import CommittedBlob, Hasher
-from callfs.backends.localfs.disk import FreeSpace, Reservation
+from callfs.backends.interfaces import CommittedBlob, Hasher, Reservation
+from callfs.backends.localfs.disk import FreeSpace
 from callfs.backends.localfs.fsync import DirectoryFsync
 from callfs.backends.localfs.labels import current_file, write_label
 from callfs.backends.localfs.layout import BlobLayout

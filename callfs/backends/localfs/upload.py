@@ -7,9 +7,9 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 from zope.interface import implementer
 
-from callfs.backends.interfaces import CommittedBlob, IStagedFile
+from callfs.backends.interfaces import CommittedBlob, IStagedFile, Reservation
 from callfs.backends.localfs.commits import GroupCommitter
-from callfs.backends.localfs.disk import Reservation, ReservationRefused
+from callfs.backends.localfs.disk import ReservationRefused
 from callfs.backends.localfs.kernel_copy import copy_step
 from callfs.backends.localfs.staged_file import StagedFile
 from callfs.backends.sidecars import Checksums

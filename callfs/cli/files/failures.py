@@ -192,7 +192,8 @@ def exit_status_for(error: Exception) -> int:
 
 def format_error(error: Exception) -> str:
     """Format an error and its hints as one line."""
-    return "; ".join([_message(error), *getattr(error, "__notes__", ())])
+    message, notes = _message(error), getattr(error, "__notes__", ())
+    return "; ".join([message.removesuffix("."), *notes]) if notes else message
 
 
 def error_line(error: Exception, label: str) -> str:

@@ -51,7 +51,10 @@ def check_backups(
     for last in [covering(records, [node]) for node in disks] or [covering(records, ())]:
         if last is not None and last.is_gone:
             text = f"the last verified backup ({time_text(last.at)}, {last.destination}) no longer exists"
-            step = "make a new backup (systemctl start callfs-backup), and find out what has removed this one"
+            step = (
+                "make a new backup (callfs backup DIR, or systemctl start callfs-backup for the nightly job), "
+                "and find out what has removed this one"
+            )
             if last.failure:
                 text, step = text + _failure_text(last), f"{last.remedy or _CHECK_JOB}; {_AGAIN}"
             return _problem(max_age_seconds, Code.BACKUP_GONE, text, step), whole_at

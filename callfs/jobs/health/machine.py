@@ -30,7 +30,10 @@ from callfs.storage.findings import Finding, Verdict, warning
 
 _MIN_OPEN_FILES = 4096
 _EXPIRY_WARNING_DAYS = 30
-_FREE_SPACE = f"free up space; after deleting files in CallFS, run callfs trash empty PATH, {EMPTYING_DESTROYS}"
+_FREE_SPACE = (
+    "free up space; after deleting files in CallFS, restore what is still needed and then run callfs trash empty "
+    f"PATH, {EMPTYING_DESTROYS}"
+)
 _SAMPLED_DIRECTORIES = 64
 _PROBE_BYTES = 4096
 """The size of the test write, which every node repeats all day."""
@@ -113,7 +116,8 @@ def check_directories(config: Config) -> Iterator[Finding]:
                 Code.DISK_WRITE_FAILED, subject, f"a test write failed because the disk is {state.value}", step
             )
         elif (free := shutil.disk_usage(directory).free) < 2 * (needed := config.server.min_free_bytes):
-            text = f"{size_text(free)} free, and uploads are rejected below {size_text(needed)}"
+            left = size_text(max(0, free - needed))
+            text = f"{left} left for uploads, above the {size_text(needed)} of server.min_free_bytes"
             yield warning(Code.DISK_LOW, subject, text, _FREE_SPACE)
         else:
             yield Finding(Code.OK, subject)

@@ -474,7 +474,7 @@ class Candidates:
         """Yield the entries that a scan has not visited yet, and record each in the scan."""
         context, after = self._context, scan.after
         settled_at = context.now() - _SETTLED
-        page_size = _FIRST_PAGE_SIZE
+        page_size = min(_FIRST_PAGE_SIZE, _PAGE_SIZE)
         while items := await self._timed(partial(self._list_items, after, page_size)):
             page_size = min(4 * page_size, _PAGE_SIZE)
             for item, item_counts, item_shared in await self._timed(partial(self._judge, scan, items)):

@@ -114,7 +114,7 @@ class DiskPurge:
         if (verdict := await self._assess(missing)) is not Verdict.GRANTED:
             return verdict
         is_displacing = self.candidates.weight > 0 or self._disk.cached_bytes > 0 or await missing() > 0
-        return Verdict.GRANTED if is_displacing else Verdict.REFUSED
+        return Verdict.GRANTED if is_displacing else Verdict.UNNEEDED
 
     async def keep_margin(self, is_tiering: bool) -> Verdict:
         """

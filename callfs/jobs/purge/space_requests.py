@@ -15,7 +15,8 @@ stop earlier, and leave the store's *headroom* to recoveries and deletions.
 
 import enum
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -25,6 +26,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
+from callfs.backends.interfaces import Reservation
 from callfs.errors import HistoryProtected, InsufficientStorage, ServiceUnavailable
 from callfs.metadata.commands import (
     ClaimLink,
@@ -98,6 +100,8 @@ class Verdict(enum.Enum):
     """The result of a :class:`SpaceRequest`."""
 
     GRANTED = b"granted"
+    UNNEEDED = b"unneeded"
+    """A declared size fits without displacing anything."""
     REFUSED = b"refused"
     """Even purging all ordinary history would not free enough."""
     PROTECTED = b"protected"
@@ -128,7 +132,7 @@ class SpaceRequests:
 
     async def attempts(
         self, resource: Resource, size: int = 0, shortfall: Shortfall | None = None
-    ) -> AsyncIterator[None]:
+    ) -> AsyncIterator[Verdict]:
         """
         Yield each time that the space is free. Another write can take it first. End if it cannot be freed.
 
@@ -146,7 +150,7 @@ class SpaceRequests:
                 raise HistoryProtected.of("the disk" if resource.is_disk else "the metadata store")
             if verdict is Verdict.LATER:
                 break
-            yield
+            yield verdict
             await deferLater(self._clock, delay)
             delay = min(2 * delay, _MAX_DELAY_SECONDS)
         raise _still_full()
@@ -155,9 +159,14 @@ class SpaceRequests:
         """Free space for inline content, and return whether there is some now."""
         return await self._ask(Resource.INLINE, 0, if_late=False)
 
-    async def should_reserve_in_steps(self, declared_bytes: int) -> bool:
-        """Return whether an upload can fit, but reserving its whole size now would displace history."""
-        return await self._ask(Resource.DECLARED, declared_bytes, if_late=True)
+    async def ways_to_reserve(self, declared_bytes: int) -> Sequence[Reservation]:
+        """Return the ways in which an upload may try to reserve its size without displacing history, in order."""
+        verdict = Verdict.GRANTED
+        with suppress(ServiceUnavailable):
+            verdict = await anext(self.attempts(Resource.DECLARED, declared_bytes), Verdict.REFUSED)
+        if verdict is Verdict.UNNEEDED:  # another upload can take the space first
+            return Reservation.IN_FULL, Reservation.IN_STEPS
+        return (Reservation.IN_STEPS if verdict is Verdict.GRANTED else Reservation.IN_FULL,)
 
     async def free_allowance(self, shortfall: Shortfall) -> bool:
         """Return whether a purge makes room in a user's history. Raises the errors of :meth:`attempts`."""
