@@ -874,7 +874,8 @@ class SetDirectory(Command[Inode], omit_defaults=True, frozen=True, kw_only=True
     """
     Change the policy of a directory, which may be the root.
 
-    A new storage policy also requests a walk that updates the goals of the directory's files.
+    A new storage policy also requests a walk that updates the goals of the directory's files. A directory in the
+    trash needs a principal whose scope is its hidden path.
 
     :param storage: the fields of the storage policy to set.
     :param unset: the names of the fields to inherit again.

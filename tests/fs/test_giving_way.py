@@ -2,14 +2,16 @@
 
 import pytest
 from msgspec.structs import replace
+from twisted.internet.defer import succeed
 
-from callfs.errors import HistoryProtected, PermissionDenied
+from callfs.errors import HistoryProtected, InsufficientStorage, PermissionDenied
 from callfs.fs.policies import PolicyChange
 from callfs.fs.types import MoveRequest
 from callfs.jobs.purge import candidates
 from callfs.jobs.purge.space_requests import Resource
 from callfs.jobs.purge.store_purge import StoreSpace
 from callfs.metadata.commands import SetDirectory
+from callfs.metadata.history.items import BY_PATH
 from callfs.metadata.history.policy import HistoryPolicy, own_history, root_defaults
 from callfs.migrations.history import HistoryUpgrade
 from callfs.model import HISTORY_ID, Level
@@ -149,6 +151,54 @@ class TestShortages(PurgeCase):
         for remover, expected in ((ALICE, ()), (PROGRAM, ("disk",))):
             await self.write("/f", 1, remover)
             assert await self.filesystem.history.shortages(remover, await self.remove("/f", remover)) == expected
+
+
+class TestUpgradeOfTheTrash(PurgeCase):
+    """An old store has directories that kept versions in its trash."""
+
+    is_purgeable = False
+    set, discard, purged = TestShortages.set, TestShortages.discard, TestShortages.purged
+    kept = ("/ann", "/tree/share", "/tree/share/cache/kept", "/tree/early")
+
+    async def setUp(self):
+        await super().setUp()
+        unset = ("overwrites", "purgeable")
+        await self.store.apply(SetDirectory(at=self.now(), principal=ADMIN, path="/", unset_history=unset))
+        await self.set("/", keep=WEEK)
+        for path in (*self.kept, "/ann/tmp", "/tree/share/cache", "/tree"):
+            await self.write(f"{path}/f", FILE)
+            await self.set(path, overwrites=path in self.kept)
+        await self.discard("/ann/earlier")
+        for path in ("/ann/tmp", "/ann", "/tree/early", "/tree"):
+            await self.advance(1)
+            await self.remove(path)
+
+    def upgrade(self):
+        return HistoryUpgrade(self.filesystem.context, self.filesystem.policies, WEEK).attempt()
+
+    async def check(self):
+        await self.upgrade()
+        async for record in BY_PATH.read_all(self.store):
+            assert own_history(record.value) == own_history(await self.store.get(record.value.path))
+        lost = [path for path in await self.purged() if path.startswith(("/ann", "/tree"))]
+        assert lost == ["/ann/tmp/f", "/tree/f", "/tree/share/cache/f"]
+        for path in ("/ann", "/tree", "/tree/early"):
+            await self.filesystem.history.restore(ADMIN, path)
+        for path in self.kept:
+            assert own_history(await self.store.get(path)).purgeable is False
+
+    async def test_they_stay_protected(self):
+        await self.check()
+
+    async def test_a_store_without_an_index_of_policies(self):
+        self.patch(self.filesystem.context.metadata, "select", lambda *_: succeed(None))
+        await self.check()
+
+    async def test_an_interrupted_upgrade_is_repeated(self):
+        self.store.steps.fail("SetDirectory", InsufficientStorage("the store is full"))
+        await self.upgrade()
+        assert own_history(await self.store.get("/")).purgeable is None
+        await self.check()
 
 
 class TestRoot(EngineCase):

@@ -13,6 +13,7 @@ from callfs.metadata.decisions.history.retention import hidden_directory_effects
 from callfs.metadata.decisions.history.tracking import has_history
 from callfs.metadata.decisions.tree.lookup import check_may_manage, existing_entry
 from callfs.metadata.history.giving_way import LAST_CHANGE, RULE_CHANGES
+from callfs.metadata.history.items import HIDDEN_DIRECTORIES, index_item, original_path, retained_of, unindex_item
 from callfs.metadata.history.lineage import known_paths
 from callfs.metadata.history.policy import NO_HISTORY, own_history, rule_of, with_history
 from callfs.metadata.quotas import (
@@ -68,6 +69,8 @@ def set_directory(command: SetDirectory, facts: Facts) -> Decision:
         last = RULE_CHANGES.get(facts, LAST_CHANGE)  # the value must change, whatever the clocks say
         effects += RULE_CHANGES.put(LAST_CHANGE, command.at if last is None else max(command.at, last.value + 1))
     changed = replace(changed, ctime=command.at, generation=directory.generation + 1)
+    if directory.parent_id in HIDDEN_DIRECTORIES.values():  # the index has a copy of each item
+        effects += (*unindex_item(directory), *index_item(changed, retained_of(changed)))
     if new == old:
         return Decision(changed, (ChangeInode(changed), *effects))
     tiering = restart(TIERING, directory.id, command.at) if new.s3_after else ()
@@ -112,7 +115,8 @@ def _with_changed_history(command: SetDirectory, access: Access, facts: Facts) -
         return directory, []
     if not command.principal.is_admin and (command.history.firm or old.firm_keep(command.at)):
         raise PermissionDenied("only administrators may set firm retention, or change the policy beside it")
-    new = old.changed(directory.path, command.history, command.unset_history, command.at)
+    path = original_path(access.chain) if paths.is_hidden(directory.path) else directory.path
+    new = old.changed(path, command.history, command.unset_history, command.at)
     changed, ancestors = with_history(directory, new), access.chain[:-1]
     was_off = not rule_of(access.chain, command.at).keep
     if was_off and rule_of((*ancestors, changed), command.at).keep:
