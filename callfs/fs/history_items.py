@@ -240,6 +240,23 @@ class ItemReader:
             async for record in records:
                 yield record.name, record.value
 
+    async def index_prefixes(self, path: str, recursive: bool) -> set[str]:
+        """Return the parts of the index that can have the earlier versions at a path, or also below it."""
+        own = map(index_name, await self._known_paths(path, (), {}))
+        return {*own, *(await self._prefixes_below(path) if recursive else ())}
+
+    async def indexed_versions(self, prefixes: Iterable[str]) -> AsyncGenerator[FoundItem]:
+        """Yield the unexpired earlier versions in some parts of the index. No permissions are checked."""
+        async with aclosing(self._records(BY_PATH, prefixes, "")) as records:
+            async for record in records:
+                is_earlier = retained_of(record.value).kind is Kind.OVERWRITTEN
+                if is_earlier and (item := await self._entry(record.value, "")) is not None:
+                    yield item
+
+    def is_listed(self, item: FoundItem, path: str, recursive: bool) -> bool:
+        """Return whether a file is in the history of a path, or also in that of a path below it."""
+        return any(paths.is_within(each, path) if recursive else each == path for each in self._paths_of(item))
+
     async def _within(self, path: str, top: Inode, sieve: Sieve) -> FoundItem | None:
         """Return an item if it is below a path, or else the version of the path that it is or contains."""
         if not sieve.may_be_listed(top) or (whole := await self._entry(top, "")) is None:

@@ -2,9 +2,10 @@
 
 from callfs.errors import Conflict, FileNotFound, MetadataUnavailable, PermissionDenied, PreconditionFailed
 from callfs.fs import namespace
+from callfs.fs.permanent_deletion import find_versions
 from callfs.fs.types import MoveRequest
 from callfs.metadata.history.items import Kind
-from callfs.model import Level, Preconditions
+from callfs.model import HISTORY_ID, Level, Preconditions
 from tests.fs.test_history import DAY
 from tests.fs.test_history_identity import DORA, IdentityCase
 from tests.support.engine import ADMIN, ALICE, BOB
@@ -121,6 +122,28 @@ class TestRemove(DeletionCase):
         self.before_the_removal(lambda: self.rename("/team/d/f", "/team/f"))
         await self.destroy("/team/d")
         assert await self.left() == [b"1"]
+
+    async def test_the_versions_are_not_held_in_memory(self):
+        for name in "abc":
+            await self.writes(f"/team/d/{name}", *[b"%d" % number for number in range(30)])
+        await self.advance(3600)
+        stored = await self.store.list_children(HISTORY_ID)
+        found = await find_versions(self.filesystem.context, ADMIN, "/team/d", await self.store.get("/team/d"))
+        assert (len(stored), [each.path for each in stored if each.path[-24:] in repr(found)]) == (87, [])
+        await self.destroy("/team/d")
+        assert await self.left() == []
+
+    async def test_a_gone_file_that_had_a_former_name_keeps_its_versions(self):
+        await self.writes("/team/old", b"1", b"2")
+        await self.rename("/team/old", "/team/new")
+        await self.advance(3600)
+        await self.writes("/team/old", b"other", b"last")
+        await self.advance(3600)
+        await namespace.remove(
+            self.filesystem.context, ADMIN, "/team/old", False, False, Preconditions(), permanent=True
+        )
+        await self.destroy("/team/new")
+        assert await self.left() == [b"other"]
 
     async def test_a_write_at_the_last_moment_leaves_no_version(self):
         await self.writes("/team/d/f", b"1", b"2")

@@ -19,10 +19,11 @@ from callfs.fs import namespace
 from callfs.fs.context import FileContext
 from callfs.fs.erase.survey import Survey, traces_within, unused_arrivals
 from callfs.fs.open_multipart import UnfinishedMultipart
+from callfs.fs.permanent_deletion import requested_purge
 from callfs.fs.uploads.plan import UploadPlan
 from callfs.metadata.buckets.multipart import is_resumable, key_of, state_of
 from callfs.metadata.buckets.versions import DeleteObject
-from callfs.metadata.commands import Command, Purge, PurgeReason, TakeApart, WriteRecords
+from callfs.metadata.commands import Command, TakeApart, WriteRecords
 from callfs.metadata.history.items import UPLOADS, retained_of, upload_name
 from callfs.metadata.history.lineage import ARRIVALS
 from callfs.metadata.history.traces import trace_keys
@@ -105,15 +106,7 @@ async def destroy(context: FileContext, principal: Principal, path: str, found: 
 async def _purge(context: FileContext, principal: Principal, hidden_paths: Sequence[str]) -> int:
     purged = 0
     for batch in batched(hidden_paths, _BATCH_SIZE, strict=False):
-        at = context.now()
-        command = Purge(
-            at=at,
-            paths=tuple(batch),
-            garbage_not_before_at=context.garbage_not_before(at),
-            reason=PurgeReason.REQUESTED,
-            principal=principal,
-        )
-        purged += len((await _apply_and_pause(context, command)).paths)
+        purged += len((await _apply_and_pause(context, requested_purge(context, principal, batch))).paths)
     return purged
 
 

@@ -28,10 +28,9 @@ from callfs.fs.history.ways_in import LinkIndex, WayIn
 from callfs.fs.history.withdrawing import withdraw
 from callfs.fs.history_items import FoundItem, Item, ItemReader, Position
 from callfs.fs.links.shared import SharedLinks
-from callfs.fs.permanent_deletion import find_versions, purge_versions
+from callfs.fs.permanent_deletion import find_versions, purge_versions, requested_purge
 from callfs.fs.read import open_with_retry
 from callfs.fs.types import OpenFile
-from callfs.metadata.commands import Purge, PurgeReason
 from callfs.metadata.history.access import access_to_item
 from callfs.metadata.history.authors import Actor
 from callfs.metadata.history.giving_way import all_gives_way
@@ -368,20 +367,14 @@ class History:
         result = await self._destroy(principal, path, ItemPage([item], None), _NOTHING_PURGED)
         if not result.purged:
             return result
-        purged = await purge_versions(context, principal, versions.permitted)
+        purged = await purge_versions(context, principal, versions)
         return PurgePage(result.purged + purged, versions.firm, versions.denied, None)
 
     async def _destroy(self, principal: Principal, path: str, page: ItemPage, earlier: PurgePage) -> PurgePage:
         """Purge a page of items, and add the result to that of the earlier pages."""
-        context, at, purged = self._context, self._context.now(), set[str]()
+        context, purged = self._context, set[str]()
         if ordinary := tuple(item.hidden_path for item in page.items if not item.is_firm):
-            command = Purge(
-                at=at,
-                paths=ordinary,
-                garbage_not_before_at=context.garbage_not_before(at),
-                reason=PurgeReason.REQUESTED,
-                principal=principal,
-            )
+            command = requested_purge(context, principal, ordinary)
             purged = set((await context.metadata.apply(command)).paths)
             context.on_garbage_queued()
         withdrawn = 0
