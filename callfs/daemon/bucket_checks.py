@@ -4,7 +4,7 @@ import hashlib
 import os
 import secrets
 import socket
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache, partial
@@ -75,16 +75,13 @@ class NodeBucketReports:
             spare_bytes=await self.spare_bytes() if await self.context.has_disk() else None,
         )
 
-    async def has_peers(self) -> bool:
-        """Return whether another node has a recent heartbeat."""
-        return bool(await self._peers())
-
-    async def of_peers(self, probe: str = "") -> list[BucketReport]:
-        """Return the reports of the other serving nodes."""
-        reports = await gather_all([self.ask(node, probe) for node in await self._peers()])
+    async def of_peers(self, probe: str = "", peers: Sequence[Instance] = ()) -> list[BucketReport]:
+        """Return the reports of some peers, or by default of all."""
+        reports = await gather_all([self.ask(node, probe) for node in peers or await self.peers()])
         return [each for each in reports if each is not None]
 
-    async def _peers(self) -> list[Instance]:
+    async def peers(self) -> list[Instance]:
+        """Return the other nodes that have a recent heartbeat."""
         # A copy of the database lists the original's nodes, but does not receive their heartbeats.
         own_id, cutoff = self.context.settings.instance_id, self.context.now() - microseconds(ALIVE_SECONDS)
         registered = await self.context.metadata.instances()

@@ -33,6 +33,7 @@ from callfs.jobs.health.overload import TooManyConnections
 from callfs.jobs.health.planned import is_catching_up
 from callfs.jobs.health.stored_backups import read_stored_backups
 from callfs.jobs.notifications.notifier import SenderState
+from callfs.jobs.shared_results import SharedResult
 from callfs.metadata.storage.encryption import encryption_of
 from callfs.model import Instance
 from callfs.runtime.deferreds import Mutex, returns_deferred, with_timeout
@@ -95,6 +96,8 @@ class NodeReports:
         self._machine_lock = Mutex()
         self._machine = machine_id()
         self._presence = BackupPresence(context.now)
+        self._backup_makers = SharedResult(context.diskless_audience, "backup makers", list[str])
+        """The nodes that have recorded a backup in the store. The others need not read those records."""
         self._results: dict[Subject, tuple[float, list[Finding] | Exception]] = {}
 
     async def own(self, with_checks: bool, cached: bool = False) -> SelfReport:
@@ -113,8 +116,12 @@ class NodeReports:
                 if is_catching_up(backups, self._stopped_at(), self._started_at, context.now(), max_age):
                     catching_up = await self._run_blocking(has_timer, config)
                 return await self._run_blocking(check_scheduled_backup, config)
+            makers = self._backup_makers.received() if cached and context.relies_on_holder else None
+            if makers is not None and context.settings.instance_id not in makers:
+                return []
             with suppress(CallFSError):  # the check of the store reports this
                 records = await read_stored_backups(context.metadata)
+                self._backup_makers.publish(sorted({each.node for each in records}))
                 if own := [each for each in records if each.node == context.settings.instance_id]:
                     stored = await self._run_blocking(self._presence.observe, own.copy)
             return []

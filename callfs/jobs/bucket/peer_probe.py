@@ -92,12 +92,12 @@ class PeerProbe(Service):
 
     async def _probe(self) -> list[BucketReport]:
         """Return the reports of the peers that certainly see a new object, or certainly do not."""
-        if not await self._reports.has_peers():
+        if not (peers := await self._reports.peers()):
             return []
         token = self._context.token_bytes(16).hex()
         await self._bucket.write_probe(token)
         try:
-            return [each for each in await self._reports.of_peers(token) if each.sees_probe is not None]
+            return [each for each in await self._reports.of_peers(token, peers) if each.sees_probe is not None]
         finally:
             with suppress(PeerUnavailable):
                 await self._bucket.delete_probe(token)

@@ -1,8 +1,11 @@
 """The report in which a node tells its peers how it uses the bucket."""
 
+from collections.abc import Sequence
 from typing import Protocol
 
 import msgspec
+
+from callfs.model import Instance
 
 
 class BucketReport(msgspec.Struct, frozen=True):
@@ -28,8 +31,8 @@ class BucketReports(Protocol):
     async def own(self, probe: str = "") -> BucketReport:
         """Return this node's report."""
 
-    async def has_peers(self) -> bool:
-        """Return whether another node has a recent heartbeat."""
+    async def peers(self) -> list[Instance]:
+        """Return the other nodes that have a recent heartbeat."""
 
-    async def of_peers(self, probe: str = "") -> list[BucketReport]:
-        """Return the reports of the other serving nodes. A silent node has none."""
+    async def of_peers(self, probe: str = "", peers: Sequence[Instance] = ()) -> list[BucketReport]:
+        """Return the reports of some peers, or by default of all. A silent node has none."""

@@ -4,12 +4,14 @@ import secrets
 from bisect import bisect_right
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from twisted.internet.defer import fail, gatherResults, maybeDeferred, succeed
 from twisted.trial.unittest import TestCase
 
-from callfs.config.schema import Config
+from callfs.config.schema import BackendConfig, Config, MetadataStoreConfig
+from callfs.daemon import health
 from callfs.daemon.health import NodeReports
 from callfs.errors import InsufficientStorage, KeyUnavailable, MetadataUnavailable, PeerUnavailable
 from callfs.ids import new_blob_id, time_prefix, with_key_number
@@ -28,6 +30,7 @@ from callfs.jobs.stored_alarms import BUCKET_CONTENT, read_alarm
 from callfs.metadata.commands import RegisterInstance, SetEncryption, WriteRecords
 from callfs.metadata.records import SetRecord
 from callfs.runtime.periodic_job import LeaseState
+from callfs.runtime.threads import SynchronousRunner
 from callfs.storage.settings import JanitorSettings
 from callfs.telemetry.metrics import Metrics
 from tests.support import unguarded
@@ -271,6 +274,24 @@ class TestWithoutTheLease(ClusterCase):
         for in_background in (False, True):
             kinds = [subject.kind for subject, _, _ in reports._checks(in_background)]
             assert ("s3_foreign_file_scan" in kinds) != in_background
+
+    async def test_only_the_maker_of_a_backup_polls_its_record(self):
+        await store_backup(self.store, LastBackup(at=1, store_id="", scope="cluster", destination="", node="a"), 1)
+        config = Config(
+            backend=BackendConfig(localfs_root_path=None), metadata_store=MetadataStoreConfig(type="redis")
+        )
+        reads, published, read = {}, {}, Mock(wraps=read_stored_backups)
+        self.patch(health, "read_stored_backups", read)
+        for name in ("holder", "a", "b"):
+            context = self.context_of(settings=self.settings(name), **self.diskless(is_held=name == "holder"))
+            context.maintenance.received = published
+            reports = NodeReports(config, context, None, None, None, SynchronousRunner(), None)
+            self.patch(reports, "_checks", lambda _: [])
+            read.reset_mock()
+            report = await reports.own(True, cached=True)
+            reads[name] = read.call_count, len(report.stored_backups)
+            published |= context.maintenance.published
+        assert reads == {"holder": (1, 0), "a": (1, 1), "b": (0, 0)}
 
     async def test_a_scratch_backup_does_not_hide_an_external_one(self):
         for is_external in (True, False):
