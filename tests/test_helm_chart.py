@@ -48,10 +48,11 @@ def errors(values):
 
 def settings_in(schema):
     for name in schema["propertyNames"]["enum"]:
-        if section := schema.get("properties", {}).get(name):
-            yield from (f"{name}.{each}" for each in settings_in(section))
+        section = schema.get("properties", {}).get(name, {})
+        if "propertyNames" in section:
+            yield from ((f"{name}.{each}", is_deprecated) for each, is_deprecated in settings_in(section))
         else:
-            yield name
+            yield name, section.get("deprecated", False)
 
 
 @pytest.mark.parametrize("case", ACCEPTED)
@@ -68,7 +69,9 @@ def test_refused(name, values):
 def test_schema_lists_the_settings():
     """Add a new setting to ``config`` in ``values.schema.json``, or to ``RESERVED``."""
     expected = {key for key, kind in VALUE_TYPES.items() if not kind.secret and not RESERVED.fullmatch(key)}
-    assert set(settings_in(SCHEMA["properties"]["config"])) == expected | REMOVED.keys()
+    listed = dict(settings_in(SCHEMA["properties"]["config"]))
+    assert listed.keys() == expected | REMOVED.keys()
+    assert {key for key, is_deprecated in listed.items() if is_deprecated} == REMOVED.keys()
 
 
 def test_version_is_that_of_the_package():
