@@ -68,6 +68,7 @@ def identify_place(path: Path) -> str:
     Return a name for the place that a path leads to, or an empty string if it is unknown. The path need not exist.
 
     The name is the same in every mount namespace that shows the same directory there, and after a reboot.
+    Two disks of one kind get the same name if that kind has no stable ID, like XFS, exFAT and NFS.
     """
     real = Path(os.path.realpath(path))
     existing = _nearest(real)

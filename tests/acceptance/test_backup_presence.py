@@ -6,7 +6,8 @@ from contextlib import closing
 
 import pytest
 
-from callfs.offline.generation import generations
+from callfs.daemon.process import wall_clock
+from callfs.offline.generation import generations, name_for
 from tests.acceptance import test_full_backup_disk
 from tests.acceptance.test_backup import command
 from tests.acceptance.test_backup_gaps import backup_finding, scheduled_backup
@@ -14,6 +15,7 @@ from tests.acceptance.test_cluster_recovery import succeeds
 from tests.acceptance.test_restore_shapes import diskless
 from tests.support.advice import follows_advice
 from tests.support.mounts import SmallDisk
+from tests.support.waiting import eventually
 
 
 def last_backup_at(node):
@@ -56,3 +58,20 @@ def test_a_disk_that_the_daemon_cannot_see(start_daemon, tmp_path):
         found = backup_finding(node)
     assert (found["code"] != "backup_gone", "it was last seen at" in found["text"]) == (True, True)
     assert last_backup_at(node) is not None
+
+
+def test_the_next_backup_ends_the_alarm_after_a_swap_of_similar_disks(start_daemon, tmp_path):
+    """Two directories that take turns at one path look like two disks without a stable ID."""
+    node, mounted = start_daemon(), tmp_path / "mounted"
+    (tmp_path / "shelf-1").mkdir()
+    scheduled_backup(node, str(mounted))
+    for away, back in ((0, 1), (1, 0)):
+        # Within one second, the backups on both disks would get the same name.
+        eventually(lambda: name_for(wall_clock()) > generations(mounted)[-1].name, what="the next second")
+        mounted.rename(tmp_path / f"shelf-{away}")
+        (tmp_path / f"shelf-{back}").rename(mounted)
+        found = backup_finding(node)
+        assert (found["code"], "or another disk is mounted" in found["text"]) == ("backup_gone", True)
+        scheduled_backup(node, str(mounted))
+        assert backup_finding(node)["code"] != "backup_gone"
+        assert last_backup_at(node) is not None

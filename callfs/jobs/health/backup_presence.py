@@ -3,6 +3,7 @@ Checks that the recorded backups still exist. Everything in this module blocks, 
 
 A missing path alone proves nothing: its disk may be unmounted, or a sandbox or container may hide it. A backup is
 therefore *gone* only if its path still leads to the place where it was written. In all other cases it is *unseen*.
+Some disks cannot be told apart, so a backup also counts as gone while a similar disk is mounted in its place.
 """
 
 import os

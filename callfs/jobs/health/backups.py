@@ -50,10 +50,13 @@ def check_backups(
         records = external
     for last in [covering(records, [node]) for node in disks] or [covering(records, ())]:
         if last is not None and last.is_gone:
-            text = f"the last verified backup ({time_text(last.at)}, {last.destination}) no longer exists"
+            text = (
+                f"the last verified backup ({time_text(last.at)}, {last.destination}) is missing: it was removed, "
+                "or another disk is mounted in its place"
+            )
             step = (
-                "make a new backup (callfs backup DIR, or systemctl start callfs-backup for the nightly job), "
-                "and find out what has removed this one"
+                "make a new backup (callfs backup DIR, or systemctl start callfs-backup for the nightly job); "
+                "unless you have swapped the disk, find out what has removed this one"
             )
             if last.failure:
                 text, step = text + _failure_text(last), f"{last.remedy or _CHECK_JOB}; {_AGAIN}"

@@ -49,3 +49,10 @@ def test_a_deleted_backup_matters_only_if_the_others_are_not_enough(tmp_path):
     found, at = check_backups({"a": [gone]}, ["a"], 3, 3600, False)
     assert (found.code, found.needs_action, at) == ("backup_gone", True, None)
     assert not check_backups({"a": [gone]}, ["a"], 3, 0, False)[0].needs_action
+
+
+def test_a_deleted_backup_has_the_remedy_of_a_later_failure(tmp_path):
+    gone = backup(tmp_path / "a", is_gone=True, failure="the disk is full", remedy="free up 5 GB")
+    found, _ = check_backups({"a": [gone]}, ["a"], 3, 3600, False)
+    assert (found.code, "the disk is full" in found.text) == ("backup_gone", True)
+    assert found.next_step.startswith("free up 5 GB; then run the backup again")
