@@ -25,10 +25,6 @@ class Scoped(Protocol):
         """Whether it has the content that was only in S3."""
 
     @property
-    def excludes_s3(self) -> bool:
-        """Whether the owner has chosen to omit that content."""
-
-    @property
     def undecided(self) -> tuple[str, ...] | None:
         """The parts on which the owner has yet to decide, if that is recorded."""
 
@@ -38,7 +34,7 @@ def undecided_parts(backup: Scoped, is_cluster: bool) -> set[str]:
     if backup.undecided is not None:
         return set(backup.undecided)
     parts = set() if is_cluster else {"nodes"}
-    if not (backup.includes_s3 or backup.excludes_s3):
+    if not backup.includes_s3:
         parts.add("s3")
     return parts
 

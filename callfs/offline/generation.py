@@ -124,8 +124,8 @@ class About(msgspec.Struct, frozen=True, kw_only=True):
     :param follows_at: the latest ``at`` of the backups that existed before this one. It places the unnumbered ones.
     :param includes_s3: whether the content that was only in S3 was saved too, named by its SHA-256.
     :param excludes_s3: whether the owner has chosen to omit that content.
-    :param undecided: the parts, ``nodes`` and ``s3``, that stay out of this directory's backups until the owner
-        chooses. Read it with :func:`callfs.migrations.backups.undecided_parts`.
+    :param undecided: the parts, ``nodes`` and ``s3``, that stay out of this directory's backups until an option
+        includes them. Read it with :func:`callfs.migrations.backups.undecided_parts`.
     :param is_stand_in: whether this backup of a node was made because one of the cluster was impossible.
     :param metadata_crc32: the CRC-32 of the metadata, if all of its records and inline files proved to be intact.
         While it matches, they need not be verified again.

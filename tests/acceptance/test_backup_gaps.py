@@ -41,11 +41,11 @@ def scheduled_backup(node, backups, *options, status=0):
     assert done.returncode == status, done.stderr
 
 
-def without_a_choice(node, backups, *options):
+def without_a_choice(node, backups, *options, excludes_s3=False):
     """Make a backup whose manifest, like those of the last release, does not say that anything was chosen."""
     succeeds(node, "backup", *options, backups)
     manifest = generations(Path(backups))[-1] / "backup.json"
-    fields = json.loads(manifest.read_text()) | {"excludes_s3": False}
+    fields = json.loads(manifest.read_text()) | {"excludes_s3": excludes_s3}
     manifest.write_text(json.dumps({name: fields[name] for name in fields.keys() - {"undecided", "keep"}}))
 
 
@@ -84,6 +84,39 @@ def test_a_directory_without_the_bucket_keeps_its_scope(start_daemon, new_bucket
     succeeds(node, "backup", "--keep=1", choice, backups)
     assert backup_finding(node)["code"] not in ("backup_incomplete", "backup_failed")
     assert len(generations(Path(backups))) == 1
+
+
+@pytest.mark.parametrize("is_before_upgrade", [False, True])
+def test_one_exclusion_does_not_add_the_bucket_to_later_runs(start_daemon, new_bucket, backups, is_before_upgrade):
+    node = start_daemon(new_bucket().settings())
+    node.client().stored("/file")
+    without_a_choice(node, backups, "--exclude-s3", excludes_s3=is_before_upgrade)
+    if not is_before_upgrade:
+        succeeds(node, "backup", "--exclude-s3", backups)
+    done = command(node, "backup", backups)
+    assert (done.returncode, "add --include-s3" in done.stderr) == (1, True)
+    assert list(Path(backups).glob("*/blobs/*/*")) == []
+
+
+def test_an_undecided_directory_keeps_the_last_copy_of_a_tiered_file(start_daemon, new_bucket, backups):
+    node = start_daemon(new_bucket().settings(default_backend="localfs"))
+    assert node.client().put("/object", b"object", "backend=s3").status == 201
+    succeeds(node, "backup", backups)
+    node.client().stored("/tiered", content := os.urandom(50_000))
+    without_a_choice(node, backups, "--exclude-s3")
+    assert node.client("carol").patch("/tiered", backend="s3").status == 200
+    assert command(node, "backup", "--keep=1", backups).returncode == 1
+    assert content in [each.read_bytes() for each in Path(backups).glob("*/blobs/*/*")]
+
+
+def test_a_backup_of_the_node_links_the_objects_that_the_clusters_has(start_daemon, new_bucket, backups):
+    """A stand-in is such a backup."""
+    node = start_daemon(new_bucket().settings())
+    node.client().stored("/file")
+    for scope in ("--cluster", "--this-node"):
+        succeeds(node, "backup", scope, backups)
+    first, second = Path(backups).glob("*/blobs/*/*")
+    assert first.samefile(second)
 
 
 def test_a_directory_that_omits_nothing_needs_no_choice(start_daemon, new_bucket, backups):

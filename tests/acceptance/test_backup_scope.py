@@ -1,6 +1,8 @@
 """A backup covers all nodes, unless an option or its directory says otherwise, or that is impossible."""
 
 import os
+import re
+import shlex
 from contextlib import closing
 from pathlib import Path
 
@@ -10,9 +12,10 @@ from callfs.offline.generation import CLUSTER, generations, read_manifest
 from tests.acceptance import test_full_backup_disk
 from tests.acceptance.test_backup import command
 from tests.acceptance.test_backup_gaps import backup_finding, without_a_choice
-from tests.acceptance.test_cluster_recovery import CODED, PLAIN, running, succeeds
+from tests.acceptance.test_cluster_recovery import CODED, PLAIN, SETTINGS, running, succeeds
 from tests.support.daemon import callfs
 from tests.support.mounts import SmallDisk
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.timeout(140), pytest.mark.slow]
 
@@ -70,6 +73,15 @@ def test_a_directory_of_one_node_keeps_its_scope(site):
     assert backup_finding(first)["code"] not in ("backup_incomplete", "backup_failed")
 
 
+def test_one_exclusion_does_not_add_the_other_nodes_to_later_runs(site):
+    first = site.nodes[0]
+    without_a_choice(first, site.backups, "--this-node")
+    succeeds(first, "backup", "--this-node", site.backups)
+    done = command(first, "backup", site.backups)
+    assert (done.returncode, "add --cluster" in done.stderr) == (1, True)
+    assert kinds(site.backups) == ["node-1"] * 3
+
+
 @pytest.mark.root
 def test_a_disk_that_is_too_small_for_the_cluster_gets_this_node(site, tmp_path):
     first = site.nodes[0]
@@ -81,3 +93,52 @@ def test_a_disk_that_is_too_small_for_the_cluster_gets_this_node(site, tmp_path)
             assert (done.returncode, "other nodes, for which" in done.stderr) == (1, True), done.stderr
             assert kinds(disk.inside) == ["node-1"]
         assert "free up at least" in backup_finding(first)["next_step"]
+
+
+@pytest.fixture
+def disk(tmp_path):
+    (tmp_path / "disk").mkdir()
+    with closing(SmallDisk(tmp_path / "disk", 16_000_000)) as disk:
+        yield disk
+
+
+def back_up_to(disk, node):
+    return test_full_backup_disk.command(node, disk, "backup", str(disk.folder))
+
+
+@pytest.mark.root
+def test_the_advised_room_is_enough_for_the_cluster(site, disk):
+    first = site.nodes[0]
+    assert first.client().put("/large", os.urandom(8_000_000), "erasure=true").status == 201
+    disk.fill(2_000_000)
+    done = back_up_to(disk, first)
+    assert done.returncode == 1, done.stderr
+    number, unit = re.search(r"free up at least ([\d.]+) ?(Mi?B)", done.stderr).groups()
+    ballast = disk.inside / "ballast"
+    os.truncate(ballast, ballast.stat().st_size - int(float(number) * {"MB": 10**6, "MiB": 2**20}[unit]))
+    assert back_up_to(disk, first).returncode == 0
+
+
+@pytest.mark.root
+def test_a_stand_in_advises_to_prune_the_backups_of_the_cluster(tmp_path, disk, monkeypatch):
+    monkeypatch.setitem(SETTINGS["backend"], "garbage_delay", 0)
+    with running(tmp_path, "raft") as site:
+        first = site.nodes[0]
+
+        def change():
+            replaced = set(first.blobs()) - constant
+            assert first.client().put("/changing", os.urandom(2_000_000), "erasure=true").status in (200, 201)
+            eventually(lambda: not any(each.exists() for each in replaced), within_seconds=30, what="the deletion")
+
+        constant = set(first.blobs())
+        for _ in range(4):
+            change()
+            assert back_up_to(disk, first).returncode == 0
+        change()
+        disk.fill(1_600_000)
+        done = back_up_to(disk, first)
+        assert (done.returncode, kinds(disk.inside)) == (1, [CLUSTER] * 4 + ["node-1"]), done.stderr
+        advised = re.search(r"callfs (backup --prune --cluster .*?/disk)\b", backup_finding(first)["next_step"])
+        assert advised, done.stderr
+        assert test_full_backup_disk.command(first, disk, *shlex.split(advised[1])).returncode == 0
+        assert back_up_to(disk, first).returncode == 0

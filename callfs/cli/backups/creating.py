@@ -141,7 +141,8 @@ class _Attempts:
             except OSError as error:
                 if not space.is_full_error(error, directory):
                     raise
-                self._measured_bytes = error.needed_bytes if isinstance(error, NoRoom) else 0
+                # The tenth covers the metadata, and the rounding of the size in the advice.
+                self._measured_bytes = error.needed_bytes * 11 // 10 if isinstance(error, NoRoom) else 0
             try:
                 own = await self._jobs.run(planned_line, order, await copy_now(), store.store_id)
                 count = await self._jobs.run(prune, config, order, own)

@@ -57,7 +57,7 @@ def _omissions(
         yield _Omission("stopped", f"{part}, because garbage collection cannot be paused: {lease_error}", step)
     elif order.is_stand_in and order.has_other_disks:
         yield for_lack_of_room(part, "")
-    elif "nodes" in order.undecided and inventory.elsewhere:
+    elif "nodes" in order.undecided and order.all_nodes is None and inventory.elsewhere:
         files = count_text(inventory.elsewhere, "file")
         yield _Omission("nodes", f"{part} ({files}), {_AS_BEFORE}", CHOOSE_NODES)
 

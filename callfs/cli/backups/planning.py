@@ -2,8 +2,8 @@
 Completes the options of a backup from its store and its directory.
 
 A backup has the content of all nodes and of the bucket, unless an option excludes a part. A part is *undecided*
-if the directory's backups have omitted it without such an option. It then stays out until the owner chooses,
-because the directory's disk may not be meant for it.
+if the directory's backups have omitted it without such an option. It then stays out until an option includes it,
+because the directory's disk may not be meant for it. An option that excludes it applies only to its own run.
 """
 
 from collections.abc import Iterator, Sequence
@@ -37,9 +37,9 @@ def complete(order: Order, config: Config, instances: Sequence[Instance], earlie
     undecided = set() if newest is None else undecided_parts(newest, newest.instance_id == CLUSTER)
     others = [each for each in instances if each.id != config.instance_discovery.instance_id]
     has_other_disks = any(each.root_id for each in others)
-    if order.all_nodes is not None or not has_other_disks:
+    if order.all_nodes or not has_other_disks:
         undecided.discard("nodes")
-    if order.include_s3 is not None:
+    if order.include_s3:
         undecided.discard("s3")
 
     if order.all_nodes is not None:

@@ -1,5 +1,6 @@
 """Removes old backups: after a new one, when the disk is full, and for ``callfs backup --prune``."""
 
+from dataclasses import replace
 from pathlib import Path
 
 import click
@@ -101,6 +102,15 @@ def run_prune(config: Config, order: Order, own: About | None = None) -> int:
 
 def advise_after_pruning(config: Config, order: Order, needed: int = 0) -> space.Advice:
     """Return the step that makes more room, without counting on the backups that have just been held back."""
+    if order.is_stand_in:
+        # The cluster's backups usually take most of the disk, and a stand-in's rotation never removes them.
+        advice = _advise_on_series(config, replace(order, instance_id=CLUSTER), needed)
+        if advice.kind == "prune":
+            return advice
+    return _advise_on_series(config, order, needed)
+
+
+def _advise_on_series(config: Config, order: Order, needed: int) -> space.Advice:
     directory, own = order.directory.absolute(), _recorded_line(config, order)
     held = space.held_back(directory, order.instance_id, order.keep, order.periods, own)
     return space.advise(directory, order.instance_id, needed, held, own)

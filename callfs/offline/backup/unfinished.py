@@ -230,7 +230,7 @@ class UnfinishedBackup:
             return  # some FUSE file systems report no sizes
         sizes, free = measure(downloads), free_bytes(self.unfinished)
         if sizes.from_disks > free:
-            raise NoRoom(self.unfinished, sizes.from_disks)
+            raise NoRoom(self.unfinished, sizes.from_disks + sizes.from_s3)
         if sizes.from_disks + sizes.from_s3 > free:
             self.includes_s3, self.unsaved_s3_bytes = False, sizes.from_s3
 
