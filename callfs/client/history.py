@@ -79,6 +79,7 @@ class HistoryItem:
     :ivar device: the credential that ``retained_by`` used.
     :ivar written_by: the credential that wrote this content, if it was recorded.
     :ivar written_at: when it did so, by the server's clock.
+    :ivar first_written_at: when the file got its first content, likewise.
     """
 
     entry: Entry
@@ -93,6 +94,7 @@ class HistoryItem:
     device: Device | None = None
     written_by: Device | None = None
     written_at: datetime | None = None
+    first_written_at: datetime | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -433,6 +435,7 @@ def _parse_item(item: Mapping[str, Any]) -> HistoryItem:
         device=_parse_device(item["device"]) if "device" in item else None,
         written_by=_parse_device(item["written_by"]) if "written_by" in item else None,
         written_at=datetime.fromisoformat(item["written_at"]) if "written_at" in item else None,
+        first_written_at=datetime.fromisoformat(item["first_written_at"]) if "first_written_at" in item else None,
     )
 
 

@@ -161,7 +161,9 @@ def test_emptying_spares_what_may_be_the_last_good_copy(node, files, command):
         laptop.remove("/last/original")
     command("trash", "empty", "/last/original", "--yes", user="carol")
     files.rollback("/last", early, key_id=key.id, trash_new=True)
-    command("trash", "empty", "/last", "--key", key.id, "--since", early.isoformat(), "--yes", user="carol")
+    command(
+        "trash", "empty", "/last", "--key", key.id, "--since", early.isoformat(), "--yes", user="carol", status=1
+    )
     assert sorted(item.entry.name for item in files.history("/last", recursive=True)) == [
         "photo",
         "photo",
@@ -196,10 +198,47 @@ def test_emptying_only_what_a_key_wrote(node, files, command):
     for text in ("4 items (400 B)", "keeping 1 version", "keeping 1 directory", "remain of 1 deleted file"):
         assert text in asked
     assert history() == before
-    assert command(*empty, "--yes", user="carol").stdout == "Permanently deleted 4 items.\n"
-    assert command(*empty, user="carol").stdout == "Permanently deleted 0 items.\n"
+    assert command(*empty, "--yes", user="carol", status=1).stdout == "Permanently deleted 4 items.\n"
+    assert command(*empty, user="carol", status=1).stdout == "Permanently deleted 0 items.\n"
     assert history() == [("late", 5), ("photo", 1), ("shared", 3), ("tree", 0)]
     assert (files.read("/junk/photo"), files.read("/junk/shared")) == (bytes(2), bytes(4))
+
+
+@pytest.mark.parametrize("is_limited", [False, True])
+def test_emptying_after_the_key_has_rolled_itself_back(node, command, is_limited):
+    top = f"/self-{is_limited}"
+    with Client(node.origin, node.keys["carol"]) as admin:
+        key = admin.create_key()
+        with Client(node.origin, key.key) as laptop:
+            laptop.write(f"{top}/photo", b"original")
+            since = now()
+            for name in ("new", "renamed"):
+                laptop.write(f"{top}/{name}", b"good")
+            admin.move(f"{top}/renamed", f"{top}/moved")
+            for name in ("photo", "photo", "new", "moved"):
+                laptop.write(f"{top}/{name}", b"junk")
+            if is_limited:
+                laptop.move(f"{top}/photo", f"{top}/photo.locked")
+            laptop.rollback(top, since, key_id=key.id if is_limited else None)
+        empty = ["trash", "empty", top, "--key", key.id, "--since", since.isoformat(), "--yes"]
+        result = command(*empty, user="carol", status=1)
+        assert result.stdout == "Permanently deleted 2 items.\n"
+        assert admin.read(f"{top}/photo") == b"original"
+        assert "'callfs trash empty FILE --version ID'" in result.stderr
+        for path in (f"{top}/new", f"{top}/moved"):
+            assert f"{path}: keeping 1 version" in result.stderr
+            [item] = admin.history(path)
+            command("trash", "empty", path, "--version", item.version, "--yes", user="carol")
+        command(*empty, user="carol")
+
+
+def test_emptying_says_how_much_it_deletes(files, command):
+    for name in ("file", "file", "tree/a", "tree/b"):
+        files.write(f"/amount/{name}", bytes(100))
+    files.remove("/amount/tree", recursive=True)
+    files.remove("/amount/file")
+    for path, amount in (("/amount", "4 files, 400 B"), ("/amount/file", "2 items, 200 B")):
+        assert f"{path} ({amount})?" in command("trash", "empty", path, user="carol", answer="n", status=1).stderr
 
 
 @pytest.mark.parametrize("option", ["--key", "--user"])

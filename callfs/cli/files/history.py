@@ -33,6 +33,7 @@ from callfs.client import (
     FileAlreadyExists,
     HistoryItem,
     Loss,
+    NotFound,
     PermissionDenied,
     Restored,
     Rollback,
@@ -42,6 +43,8 @@ from callfs.client.parallel import run_all
 from callfs.runtime.disk_check import require_disk
 from callfs.runtime.file_status import is_directory
 from callfs.runtime.portable import checked_path
+
+_MAX_COUNTED = 1000
 
 _TRASH_KINDS = ("deleted", "replaced")
 _MAX_NOTED_LOSSES = 5
@@ -242,6 +245,23 @@ def _note_readers(client: Client, remote: RemotePath, entry: Entry, failures: Fa
             return
 
 
+def _history_amount(client: Client, path: str) -> str:
+    """Describe the history at and below a path that is not firm. The server adds up a bounded part of it."""
+    try:
+        usage = client.usage(path).history
+    except NotFound, PermissionDenied:  # the path itself may be in the trash
+        usage = None
+    if usage is not None:
+        files, size, is_complete = usage.files - usage.firm_files, usage.bytes - usage.firm_bytes, usage.complete
+        amount = count_text(files, "file")
+    else:
+        items = list(islice(client.history(path, recursive=True), _MAX_COUNTED))
+        entries = [item.entry for item in items if not item.is_firm]
+        is_complete = len(items) < _MAX_COUNTED and not any(each.is_directory for each in entries)
+        amount, size = count_text(len(entries), "item"), sum(each.size for each in entries)
+    return f"{'' if is_complete else 'at least '}{amount}, {size_text(size)}"
+
+
 @trash.command(epilog=STATUS_HELP)
 @click.argument("path", metavar="[NAME:]PATH")
 @click.option("--version", metavar="ID", help="Delete only this version of PATH.")
@@ -264,6 +284,7 @@ def empty(
 
     With --key and --since, only the versions and deleted files that this key wrote after that time are deleted.
     Roll the key back first. Deleted directories stay, and so do the versions of files that are still damaged.
+    The exit status is then 1.
     """
     if (key_id is None) != (since is None) or (key_id is not None and version is not None):
         raise click.UsageError("--key and --since require each other, and cannot be combined with --version")
@@ -275,7 +296,8 @@ def empty(
             size = size_text(sum(item.entry.size for item in items))
             subject = f"{count_text(len(items), 'item')} ({size}) that this key wrote at and below"
         if not yes and items != []:
-            click.confirm(printable(f"Permanently delete {subject} {remote.path}?"), abort=True, err=True)
+            amount = f" ({_history_amount(client, remote.path)})" if items is None and version is None else ""
+            click.confirm(printable(f"Permanently delete {subject} {remote.path}{amount}?"), abort=True, err=True)
         if items is None:
             result = client.purge(remote.path, version, recursive=version is None)
         else:

@@ -6,7 +6,7 @@ from dataclasses import asdict
 from datetime import datetime
 
 from callfs.cli.files.common import utc_time
-from callfs.cli.files.failures import Failures
+from callfs.cli.files.failures import Failures, Skipped
 from callfs.cli.files.remote_paths import RemotePath
 from callfs.cli.files.undo import quoted
 from callfs.cli.output import count_text
@@ -37,28 +37,37 @@ def select_items(
         )
         own, newest = [item for item in items if _has_written(key_id, since, item)], items[-1]
         would_vanish = newest.kind == "deleted" and len(own) == len(items)
-        if path in unsettled or (newest.kind != "deleted" and _is_key(newest.device, key_id)):
+        is_changed_last = newest.kind != "deleted" and _is_key(newest.device, key_id)
+        # The key may have run the rollback itself. An older file that the plan does not list has its original back.
+        # A newer one has no original, so any of its versions may be the only good one.
+        is_repaired = newest.first_written_at is not None and newest.first_written_at <= since and not plan.warnings
+        if path in unsettled or (is_changed_last and not is_repaired):
+            if own:
+                failures.add(Skipped(f"keeping {count_text(len(own), 'version')}"), path)
             spared += len(own)
         elif would_vanish and has_losses:
             copies += 1  # some clients rename a file by copying and deleting it
         else:
             selected += own
             vanishing += would_vanish
-    if copies:
+    if spared:
         failures.note(
+            "a rollback has not returned those files to their content from before --since, so a version may be the "
+            "only good copy; check them with 'callfs versions FILE', and destroy a bad one with "
+            "'callfs trash empty FILE --version ID'"
+        )
+    if copies:
+        text = (
             f"keeping {count_text(copies, 'deleted file')} that may be the only copy of what a rollback cannot "
             "restore; 'callfs trash empty FILE' destroys one"
         )
-    if spared:
-        failures.note(
-            f"keeping {count_text(spared, 'version')} of files that this key overwrote last, or that a rollback "
-            "lists; restore or delete those files with another key first"
-        )
+        failures.add(Skipped(text))
     if directories:
-        failures.note(
+        text = (
             f"keeping {count_text(directories, 'directory', 'directories')} that this key deleted; "
             "'callfs trash empty PATH --version ID' destroys one with all its content"
         )
+        failures.add(Skipped(text))
     if vanishing:
         failures.note(
             f"no version will remain of {count_text(vanishing, 'deleted file')}; if --since is too early, "

@@ -216,6 +216,7 @@ class HistoryItem(Entry, frozen=True, kw_only=True):
     :param device: the credential that they used.
     :param written_by: the credential that wrote this content, if it was recorded.
     :param written_at: when it did so, by the server's clock.
+    :param first_written_at: when the file got its first content, likewise.
     :param firm: whether the item cannot be purged before it expires.
     :param partial: whether a part of the deleted tree has been purged.
     :param stranded: present for your file in another user's private directory, as you could last read it. You can
@@ -233,6 +234,7 @@ class HistoryItem(Entry, frozen=True, kw_only=True):
     device: Device
     written_by: Device | UnsetType = UNSET
     written_at: DateTime | UnsetType = UNSET
+    first_written_at: DateTime | UnsetType = UNSET
 
 
 class Loss(Struct):
@@ -609,6 +611,7 @@ class HistoryResource:
             written_by=await _device(devices, write.actor) if write else UNSET,
             # A save by rename records a later edit for content that already existed.
             written_at=rfc3339(min(write.at, first_since(item.inode))) if write else UNSET,
+            first_written_at=rfc3339(edits[-1].origin) if write else UNSET,
         )
 
 
