@@ -3,6 +3,7 @@
 import json
 import os
 import re
+from pathlib import Path
 
 import click
 import pytest
@@ -160,6 +161,14 @@ def convert(line):
 def test_quantities_keep_their_meaning(line, value, capsys):
     assert convert(line) == value
     assert not capsys.readouterr().err
+
+
+@pytest.mark.parametrize("line", ["policy set --keep", "policy set --s3-after", "key create --expires"])
+def test_the_manual_names_the_durations_that_need_a_unit(line):
+    with pytest.raises(click.BadParameter, match="is not a duration"):
+        convert(f"{line} 3000")
+    manual = (Path(__file__).parents[2] / "docs/reference/cli.rst").read_text()
+    assert f"``{line.split()[-1]}``" in manual.partition("A bare number is seconds")[2].partition("need a unit")[0]
 
 
 @pytest.mark.parametrize(
