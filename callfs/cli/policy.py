@@ -21,6 +21,7 @@ from callfs.cli.quantities import Duration, Size
 from callfs.cli.recall import Recall
 from callfs.client import Client, Policy, PolicyPreview
 from callfs.client.policies import PolicyValue
+from callfs.runtime.quantities import amount_text
 
 FIELDS = ("survive", "min_survive", "shards", "shards_from", "s3_after")
 QUOTA_FIELDS = {"quota": "bytes", "quota_files": "files"}
@@ -302,10 +303,11 @@ def _print_policy(found: Policy) -> None:
         (name.replace("_", "-"), _value_text(name, value), found.storage_sources[name] or "default")
         for name, value in found.effective_storage.items()
     ]
-    rows += [
-        (name, _value_text(name, value), found.history_sources[name] or "default")
-        for name, value in found.effective_history.items()
-    ]
+    for name, value in found.effective_history.items():
+        text = _value_text(name, value)
+        if name == "purgeable" and not value and found.child_quota:
+            text += ", but yes in subdirectories"
+        rows.append((name, text, found.history_sources[name] or "default"))
     for source, limits in found.effective_quotas.items():
         for name, unit in QUOTA_FIELDS.items():
             is_inherited = source == found.path and unit not in found.quota
@@ -334,7 +336,7 @@ def _print_policy(found: Policy) -> None:
 def _limit_rows(name: str, unit: str, limit: int | None, source: str) -> list[tuple[str, str, str]]:
     if limit is None:
         return []
-    return [(name.replace("_", "-"), size_text(limit) if unit == "bytes" else str(limit), source)]
+    return [(name.replace("_", "-"), amount_text(limit, limit, unit) if unit == "bytes" else str(limit), source)]
 
 
 def _s3_fields(s3: Mapping[str, Any]) -> Iterator[tuple[str, str]]:

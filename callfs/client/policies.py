@@ -38,7 +38,7 @@ class Policy:
         ``purgeable`` and ``firm``.
     :ivar effective_history: the value in effect for each, and ``history_sources`` the directory that it comes from.
     :ivar history_warnings: the fields that have no effect here, and why.
-    :ivar quota_warnings: says so if the directory's quota is below its usage.
+    :ivar quota_warnings: says so if the directory's quota is below its usage, and what a new child quota does.
     :ivar held_keep: the earlier firm ``keep`` that still applies after it was reduced, if any.
     :ivar held_until: when that reduction takes effect.
     :ivar s3: the bucket's versioning, object lock and lifecycle rules in the API's format, if it has any.

@@ -26,11 +26,14 @@ from callfs.metadata.quotas import (
     limits_of,
     quota_in,
     user_account,
+    with_child_quota,
 )
 from callfs.model import FIRM_ID, HISTORY_ID, Inode, Level, Principal, Quota
 from callfs.runtime.quantities import excess_text
 
 MAX_HISTORY_ITEMS = 2000
+_MAX_CHILDREN = 10_000
+"""The number of entries that are compared with a new child quota."""
 _TREES_PER_READ = 100
 """A read delays the writes that wait for their quota."""
 
@@ -216,15 +219,23 @@ class UsageReports:
         return min(Space(max(0, limit - used), used) for limit, used in limits)
 
     async def user_quota_warning(self, user: str, quota: Quota | None) -> str | None:
-        """Return a warning if a user's files, or those and the history, exceed a quota."""
-        account = user_account(user)
+        """Return a warning if a user's files exceed a quota, or those and the history exceed twice the quota."""
+        account, quota = user_account(user), quota or NO_QUOTA
         totals = (await self._read([account])).users[account]
-        purge = "after a day, the history that does not fit is purged"
-        if excess := _excess_text(totals.charged, quota or NO_QUOTA):
-            consequence = f", and {purge}" if totals.ordinary.files else ""
+        twice = Quota(**{unit: 2 * limit for unit, limit in limits_of(quota).items()})
+        with_history = _excess_text(totals.total, twice) if totals.ordinary.files else ""
+        purge = (
+            "a person's history stays until it expires, but after a day, bursts are thinned, and the history of "
+            "applications, under child quotas and in purgeable directories can be purged"
+        )
+        if excess := _excess_text(totals.charged, quota):
+            consequence = f"; {purge}" if with_history else ""
             return f"the quota is below the usage of {user} ({excess}): new files are refused{consequence}"
-        if excess := _excess_text(totals.total, quota or NO_QUOTA):
-            return f"the quota is below the usage of {user} with the history ({excess}): {purge}"
+        if with_history:
+            return (
+                f"the usage of {user} with the history is above twice the quota ({with_history}): "
+                f"writes can be refused; {purge}"
+            )
         return None
 
     async def directory_quota_warnings(self, path: str, quota: Quota) -> list[str]:
@@ -233,6 +244,32 @@ class UsageReports:
             return []
         excess = _excess_text((await self._read([directory.id])).totals[directory.id], quota)
         return [f"the quota is below the usage of {path} ({excess}): new files are refused"] if excess else []
+
+    async def child_quota_warnings(self, principal: Principal, path: str, quota: Quota) -> list[str]:
+        """
+        Return the consequences of a child quota. Only administrators learn which subdirectories exceed it.
+
+        The caller checks permissions.
+        """
+        metadata = self._context.metadata
+        if quota == NO_QUOTA or (directory := await metadata.get(path)) is None:
+            return []
+        purge = (
+            f"after a day, everybody's history in the subdirectories of {path} is purged where it does not fit "
+            "into their quota, and can be purged when space is short, even if purgeable is no"
+        )
+        entries = await metadata.list_children(directory.id, "", _MAX_CHILDREN) if principal.is_admin else []
+        parent, exceeded = with_child_quota(directory, quota), list[str]()
+        for batch in batched((each for each in entries if each.is_directory), _TREES_PER_READ, strict=False):
+            totals = (await self._read([each.id for each in batch])).totals
+            for each in batch:
+                if excess := _excess_text(totals[each.id], quota_in(parent, each)):
+                    exceeded.append(f"{each.path} ({excess})")
+        if not exceeded:
+            return [purge]
+        more = f" and of {'at least ' * (len(entries) == _MAX_CHILDREN)}{len(exceeded) - 1} more"
+        subject = exceeded[0] + (more if len(exceeded) > 1 else "")
+        return [f"the quota is below the usage of {subject}: new files are refused", purge]
 
     async def start_recount(self) -> None:
         """Discard all totals and count the tree again. The usage job finishes a recount that takes long."""

@@ -28,7 +28,7 @@ def test_the_manual(start_daemon):
     node.client().stored("/customers/eve/f", bytes(3 * MB))
     node.client().stored("/customers/bob/f", bytes(10))
     assert "only administrators" in run(node, block("users", "--child-quota"), 4, "alice")
-    assert re.search(r"child-quota +476.8 MiB +/customers\n", run(node, block("users", "--child-quota")))
+    assert re.search(r"child-quota +500.0 MB +/customers\n", run(node, block("users", "--child-quota")))
     plan, listing = block("users", "du --children").splitlines()
     assert "only administrators" in run(node, plan, 4, "bob")
     assert re.search(r"quota-files +1000 +/customers \(child quota\)", run(node, plan, user="alice"))
@@ -40,6 +40,12 @@ def test_the_manual(start_daemon):
     ]
     assert "is below the usage of /customers/eve" not in run(node, "callfs policy set /customers --child-quota 1MB")
     assert "is below the usage of /customers/eve" in run(node, "callfs policy unset /customers/eve quota")
+    for option in ("--dry-run", ""):
+        output = run(node, f"callfs policy set /customers --child-quota 2MB {option}")
+        assert "usage of /customers/eve (1.0 MB over the limit of 2.0 MB): new files are refused" in output
+        assert "after a day, everybody's history in the subdirectories of /customers is purged" in output
+        assert re.search(r"purgeable +no, but yes in subdirectories", output)
+        assert re.search(r"child-quota +2.0 MB", output)
     assert "child-quota" not in run(node, "callfs policy unset /customers --all --dry-run")
     assert "child-quota-files" in run(node, "callfs policy unset /customers child-quota")
     assert "child-quota" not in run(node, "callfs policy unset /customers --all")

@@ -137,8 +137,13 @@ def test_a_quota_below_the_usage_warns(start_daemon):
     assert "unless" not in run(node, f"callfs rm {node.client().stored('/protected', b'')}", user="alice")
     run(node, "callfs policy set /d --purgeable")
     assert ", unless a disk fills up. " in run(node, "callfs rm /d/a", user="alice")
-    assert "Warning" not in run(node, "callfs user set alice --quota 200B")
-    assert "with the history (50 B over the limit of 150 B)" in run(node, "callfs user set alice --quota 150B")
+    node.client().stored("/d/c", bytes(50))
+    run(node, "callfs rm /d/c", user="alice")
+    assert "Warning" not in run(node, "callfs user set alice --quota 125B")
+    warning = run(node, "callfs user set alice --quota 110B")
+    assert (
+        "twice the quota (30 B over the limit of 220 B): writes can be refused; a person's history stays" in warning
+    )
     assert "alice (90 B over the limit of 10 B): new files are refused" in run(
         node, "callfs user set alice --quota 10B"
     )

@@ -6,8 +6,8 @@ from typing import Any
 import click
 
 from callfs.cli.files.failures import UsageFailure
-from callfs.cli.output import count_text, size_text
 from callfs.cli.quantities import Size
+from callfs.runtime.quantities import amount_text
 
 NO_LIMIT = "none"
 _QUOTA = Size(off=NO_LIMIT, limit="8192TiB", is_large=True)
@@ -49,5 +49,6 @@ def parse_quota(size: int | str | None, files: str | None) -> dict[str, int | No
 
 def quota_text(size: int | None, files: int | None) -> str:
     """Format a quota, such as ``10.0 GiB, 500 files``."""
-    limits = ([] if size is None else [size_text(size)]) + ([] if files is None else [count_text(files, "file")])
+    given = {"bytes": size, "files": files}
+    limits = [amount_text(limit, limit, unit) for unit, limit in given.items() if limit is not None]
     return ", ".join(limits) or NO_LIMIT

@@ -214,7 +214,8 @@ class Policy(Struct):
     :param child_quota: the limits of each subdirectory that does not set them itself.
     :param warnings: the parts of the policy that the cluster is too small for, or that affect backups.
     :param history_warnings: the history fields that have no effect, and why.
-    :param quota_warnings: says so if the directory's quota is below its usage.
+    :param quota_warnings: says so if the directory's quota is below its usage, and what a child quota that this
+        request sets will refuse and purge.
     :param estimate: present with dry_run.
     :param sharing: always explicit.
     """
@@ -276,7 +277,7 @@ class PolicyResource:
     async def read(self, request: Request) -> Policy:
         """Read the policy of a directory."""
         await self._filesystem.session(request.principal).require_level(request.path, Level.READ)
-        return await self._describe(request.path, await self._policies.read(request.principal, request.path))
+        return await self._describe(request.path, await self._policies.read(request.principal, request.path), [])
 
     @route(router, "/v1/policy/{path}", methods=("PATCH",), parameters=(_DRY_RUN, CURSOR), headers={})
     @Operation("changePolicy", "directories", "The new policy.", errors=(403, 404, 409, 504, 507))
@@ -292,7 +293,8 @@ class PolicyResource:
         if not _DRY_RUN.of(request):
             if CURSOR.of(request) is not None:
                 raise BadRequest("cursor applies only with dry_run=true")
-            return await self._describe(path, await self._apply(request.principal, path, body))
+            view = await self._apply(request.principal, path, body)
+            return await self._describe(path, view, await self._child_quota_warnings(request, body, view))
         for name in ("others_may_create", "may_publish", "sharing"):
             if getattr(body, name) is not UNSET:
                 raise BadRequest(f"{name} needs no space, and can't be part of a dry run")
@@ -300,11 +302,20 @@ class PolicyResource:
         view, estimate = await self._policies.preview(request.principal, path, _parse(body), after)
         page = asdict(estimate)
         page["next_cursor"] = next_cursor(path, True, page.pop("after"))
-        return await self._describe(path, view, PolicyEstimate(**page))
+        warnings = await self._child_quota_warnings(request, body, view)
+        return await self._describe(path, view, warnings, PolicyEstimate(**page))
 
-    async def _describe(self, path: str, view: PolicyView, estimate: PolicyEstimate | UnsetType = UNSET) -> Policy:
+    async def _child_quota_warnings(self, request: Request, body: PolicyChange, view: PolicyView) -> list[str]:
+        """Return the warnings for a change that sets a child quota. A read has none, because they are costly."""
+        if all(limit is None for limit in body.child_quota.values()):
+            return []
+        return await self._filesystem.usage.child_quota_warnings(request.principal, request.path, view.child_quota)
+
+    async def _describe(
+        self, path: str, view: PolicyView, warnings: list[str], estimate: PolicyEstimate | UnsetType = UNSET
+    ) -> Policy:
         excess = await self._filesystem.usage.directory_quota_warnings(path, view.quotas.get(path, view.quota))
-        return _describe(path, view, excess, await self._filesystem.buckets.policy(path), estimate)
+        return _describe(path, view, excess + warnings, await self._filesystem.buckets.policy(path), estimate)
 
     async def _apply(self, principal: Principal, path: str, body: PolicyChange) -> PolicyView:
         """Apply the fields that need the most permissions first, so that a refused request changes nothing."""

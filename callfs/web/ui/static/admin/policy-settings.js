@@ -22,7 +22,7 @@ export const PARTS = {
     settings: [
       { name: "keep", label: "Keep deleted files for", kind: DURATION, none: "Not kept", hint: "For example 30 d, or 0 to keep nothing" },
       { name: "overwrites", label: "Keep old versions", kind: FLAG },
-      { name: "purgeable", label: "Purge when space is short", kind: FLAG, hint: "Otherwise only the history of applications is purged, and writes are refused." },
+      { name: "purgeable", label: "Purge when space is short", kind: FLAG, hint: "Otherwise only the history of applications and under a quota of each subfolder is purged, and writes are refused." },
       { name: "firm", label: "Firm retention", kind: FLAG, hint: "Nobody can destroy the history early. For top-level folders only." },
     ],
   },
@@ -100,7 +100,7 @@ function confirmHistory(policy, changes, submit) {
 /** Confirm a new or lower quota of the subfolders, which can destroy their history. */
 function confirmChildQuota(own, changes, submit) {
   if (!Object.entries(changes).some(([name, limit]) => limit !== null && limit < (own[name] ?? Infinity))) return submit();
-  const text = "Deleted files and old versions that do not fit into a subfolder's quota are purged after a day.";
+  const text = "A subfolder above its quota accepts no new files. Deleted files and old versions that do not fit into a subfolder's quota are purged after a day. From then on, everybody's history there can also be purged when space is short.";
   return confirm("Limit each subfolder?", text, "Apply", submit);
 }
 
