@@ -1,6 +1,7 @@
 """The change feed: its values, an iterator that follows it, and the client's methods."""
 
 import math
+import threading
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -84,6 +85,8 @@ class Watch:
     """
     An endless iterator over changes. It blocks until the next change, and waits out an outage of any length.
 
+    If threads share it, each change goes to one of them.
+
     :param read: returns the page after a cursor, waiting up to the given number of seconds for a change.
     :param first: the first page.
     :param cursor: the cursor that ``first`` was read from, or its own if it starts at the present.
@@ -103,14 +106,16 @@ class Watch:
         self._pending = deque(first.changes)
         self._next_page = first.cursor
         self._on_outage = on_outage
+        self._lock = threading.Lock()
 
     def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> Change:
-        while (change := self._take()) is None:
-            self._add(self._poll())
-        return change
+        with self._lock:
+            while (change := self._take()) is None:
+                self._add(self._poll())
+            return change
 
     def _take(self) -> Change | None:
         if not self._pending:

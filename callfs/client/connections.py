@@ -263,8 +263,9 @@ class ConnectionPool:
 
     def close(self) -> None:
         """Close all idle connections."""
-        while self._idle:
-            self._idle.pop()[-1].close()
+        with suppress(IndexError):  # another thread can take the last one at any time
+            while True:
+                self._idle.pop()[-1].close()
 
     def _take_idle(self) -> socket.socket | None:
         while True:

@@ -11,6 +11,7 @@ import hashlib
 import io
 import operator
 import os
+import threading
 from collections import deque
 from collections.abc import Buffer, Callable, Mapping
 from contextlib import suppress
@@ -59,6 +60,8 @@ class Download(io.RawIOBase):
     :class:`ContentChanged`. A part that was opened with ``start`` or ``end`` behaves like a file of its own:
     :meth:`seek` and :meth:`tell` count from ``start``.
 
+    Threads share the position. Each call is atomic, but a seek and the following read are two calls.
+
     :ivar entry: the file's metadata.
     """
 
@@ -74,6 +77,7 @@ class Download(io.RawIOBase):
         entry: Entry | None = None,
     ) -> None:
         super().__init__()
+        self._lock = threading.RLock()
         # The open response delivers the file offsets from _offset to _limit. Only the process _pid may read it.
         self._response: Response | None = None
         self._offset = self._limit = 0
@@ -129,19 +133,21 @@ class Download(io.RawIOBase):
 
     def tell(self) -> int:
         """Return the current position."""
-        self._check_open()
-        return self._position - self._start
+        with self._lock:
+            self._check_open()
+            return self._position - self._start
 
     def seek(self, offset: int, whence: int = io.SEEK_SET) -> int:
         """Change the position, and return the new one. Nothing is requested until the next read."""
-        origins = {io.SEEK_SET: 0, io.SEEK_CUR: self.tell(), io.SEEK_END: self._end - self._start}
-        if whence not in origins:
-            raise ValueError(f"whence={whence} is invalid; use 0, 1 or 2")
-        if (target := origins[whence] + operator.index(offset)) < 0:
-            # This is the error of a local file, which zipfile and others expect from a file that is too short.
-            raise OSError(errno.EINVAL, f"cannot seek before the start of {self.entry.path}")
-        self._position = self._start + target
-        return target
+        with self._lock:
+            origins = {io.SEEK_SET: 0, io.SEEK_CUR: self.tell(), io.SEEK_END: self._end - self._start}
+            if whence not in origins:
+                raise ValueError(f"whence={whence} is invalid; use 0, 1 or 2")
+            if (target := origins[whence] + operator.index(offset)) < 0:
+                # This is the error of a local file, which zipfile and others expect from a file that is too short.
+                raise OSError(errno.EINVAL, f"cannot seek before the start of {self.entry.path}")
+            self._position = self._start + target
+            return target
 
     def read(self, size: int | None = -1) -> bytes:
         """Read ``size`` bytes, or all remaining bytes."""
@@ -153,8 +159,14 @@ class Download(io.RawIOBase):
 
     def read1(self, size: int = -1) -> bytes:
         """Read some of the next bytes. Unlike :meth:`read`, this delivers all that arrived before a failure."""
-        view = memoryview(bytearray(self._available(_READ1_BYTES if size < 0 else size)))
-        return bytes(view[: self._read_some(view)]) if view else b""
+        with self._lock:
+            view = memoryview(bytearray(self._available(_READ1_BYTES if size < 0 else size)))
+            return bytes(view[: self._read_some(view)]) if view else b""
+
+    def readline(self, size: int | None = -1) -> bytes:
+        """Read one line, or at most ``size`` bytes of it."""
+        with self._lock:
+            return super().readline(size)
 
     def readinto(self, buffer: Buffer) -> int:
         """
@@ -166,29 +178,32 @@ class Download(io.RawIOBase):
         :raises CallFSError: the download cannot be resumed.
         """
         view = memoryview(buffer).cast("B")
-        size, start = self._available(len(view)), self._position
-        try:
-            while (count := self._position - start) < size:
-                self._read_some(view[count:size])
-        except BaseException:
-            self._position = start
-            raise
-        return size
+        with self._lock:
+            size, start = self._available(len(view)), self._position
+            try:
+                while (count := self._position - start) < size:
+                    self._read_some(view[count:size])
+            except BaseException:
+                self._position = start
+                raise
+            return size
 
     def peek(self, size: int = 0) -> bytes:
         """Return some of the next bytes without advancing. ``readline`` and iteration use this method."""
-        if not self._available(1):
-            return b""
-        while not (cached := self._cached()):
-            self._reach(1)
-            self._receive_block()
-        return bytes(cached[: max(size, _PEEK_BYTES)])
+        with self._lock:
+            if not self._available(1):
+                return b""
+            while not (cached := self._cached()):
+                self._reach(1)
+                self._receive_block()
+            return bytes(cached[: max(size, _PEEK_BYTES)])
 
     def close(self) -> None:
-        """Release the connection."""
-        self._release()
-        self._blocks.clear()
-        super().close()
+        """Release the connection, after any read of another thread."""
+        with self._lock:
+            self._release()
+            self._blocks.clear()
+            super().close()
 
     def _check_open(self) -> None:
         if self.closed:
@@ -201,8 +216,9 @@ class Download(io.RawIOBase):
         return rest if size is None or size < 0 else min(size, rest)
 
     def _read(self, size: int | None) -> bytes:
-        buffer = bytearray(self._available(size))
-        self.readinto(buffer)
+        with self._lock:
+            buffer = bytearray(self._available(size))
+            self.readinto(buffer)
         return bytes(buffer)
 
     def _read_some(self, view: memoryview) -> int:

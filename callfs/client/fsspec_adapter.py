@@ -1,8 +1,8 @@
 """
 The fsspec file system for ``callfs://SERVER/PATH``. fsspec finds it through an entry point.
 
-The server's name stays in every path, as a bucket does in S3. One instance therefore serves all servers, contains
-no secret, and cannot apply a path to the wrong server. Listings are not cached.
+The server's name stays in every path, as a bucket does in S3. One instance therefore serves all saved servers,
+contains none of their keys, and cannot apply a path to the wrong server. Listings are not cached.
 """
 
 import errno
@@ -32,6 +32,7 @@ from callfs.client.errors import (
     ContentChanged,
     FileAlreadyExists,
     FileNotFound,
+    InvalidLogin,
     NotADirectory,
     NotAFile,
     PreconditionFailed,
@@ -44,7 +45,7 @@ from callfs.client.fsspec_transactions import ConcurrentTransaction
 from callfs.client.local_modes import is_private_mode
 from callfs.client.parallel import IN_FLIGHT, ReadAhead, run_all
 from callfs.client.readers import DIRECTORY, KEEP, LOCAL, PRIVATE, SOURCE, directory_of
-from callfs.client.servers import DEFAULT_NAME, NAME, Server, find_login
+from callfs.client.servers import DEFAULT_NAME, NAME, Server, clean_key, find_login
 from callfs.client.tree_copies import TreeCopy
 from callfs.client.values import Entry
 from callfs.runtime.file_status import exists, is_directory
@@ -66,6 +67,9 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
     A path has the form ``SERVER/PATH``. The server ``default`` is that of :func:`callfs.client.connect` without a
     name. Further options are defaults for writes.
 
+    With ``endpoint_url`` and ``key``, that server is ``default`` and the only one. ``ca_file`` names certificates
+    to trust for it, in addition to the system's.
+
     Writes accept ``private``, ``content_type``, ``tags``, ``metadata`` and ``headers``.
 
     A file opens in the mode ``r``, ``w``, ``x`` or ``a``. Nothing is written if it is never closed, or is closed
@@ -75,22 +79,35 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
     existing entry. A recursive operation fails at an unreadable directory.
 
     An operation on many entries works on 16 at once. After an error it starts no further entry. This includes the
-    commit of a transaction, whose last file is published only after all others.
+    commit of a transaction, whose last file is published only after all others. A transaction includes the writes
+    of all threads that use the instance.
 
     Between two servers, copies work but moves do not. Copies get their readers as with ``callfs cp``, and the
-    logger ``callfs.client`` has the notices. A pickled instance contains no key, so each Dask worker needs a login.
+    logger ``callfs.client`` has the notices. A pickled instance contains ``key`` but no saved login, so Dask
+    workers need one of the two.
     """
 
     protocol = "callfs"
     transaction_type = ConcurrentTransaction
 
-    def __init__(self, *, timeout_seconds: float = 60.0, patience_seconds: float = 60.0, **options: Any) -> None:
+    def __init__(
+        self,
+        *,
+        endpoint_url: str | None = None,
+        key: str | None = None,
+        ca_file: str | os.PathLike[str] | None = None,
+        timeout_seconds: float = 60.0,
+        patience_seconds: float = 60.0,
+        **options: Any,
+    ) -> None:
         if unknown := sorted(options.keys() - _GENERIC_OPTIONS - _WRITE_OPTIONS):
-            raise TypeError(
-                f"unknown storage option {unknown[0]}; save the server with 'callfs login', or set "
-                "CALLFS_CLIENT_URL and CALLFS_CLIENT_KEY"
-            )
+            raise TypeError(f"unknown storage option {unknown[0]}; specify a server with endpoint_url and key")
         super().__init__()
+        self._server: Server | None = None
+        if endpoint_url and key:
+            self._server = Server(endpoint_url, clean_key(key), os.fspath(ca_file) if ca_file else None)
+        elif (endpoint_url, key, ca_file) != (None, None, None):
+            raise InvalidLogin("the storage options need both endpoint_url and key, or neither for a saved server")
         self._timeouts = {"timeout_seconds": timeout_seconds, "patience_seconds": patience_seconds}
         self._defaults = {name: value for name, value in options.items() if name in _WRITE_OPTIONS}
         self._clients: dict[Server, Client] = {}
@@ -110,8 +127,10 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
             raise ValueError(
                 "a CallFS path must start with the name of a saved server, as in callfs://default/data"
             )
+        if self._server is not None and name != DEFAULT_NAME:
+            raise ValueError(f"with endpoint_url, a path must start with callfs://default/, not callfs://{name}/")
         # fsspec keeps an instance for the life of the process, during which the login can change.
-        server = find_login("" if name == DEFAULT_NAME else name)
+        server = self._server or find_login("" if name == DEFAULT_NAME else name)
         if server not in self._clients:
             self._clients.setdefault(server, server.client(**self._timeouts))
         return self._clients[server], f"/{rest}"

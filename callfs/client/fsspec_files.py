@@ -3,6 +3,7 @@
 import io
 import sys
 import tempfile
+import threading
 import warnings
 from collections.abc import Buffer, Callable
 from types import TracebackType
@@ -21,24 +22,52 @@ class Reader(AbstractBufferedFile):  # type: ignore[misc]
 
     def __init__(self, fs: Any, path: str, download: Download, cache_type: str = "none", **options: Any) -> None:
         self._download = download
+        # There are two locks, because a cache can wait for a range that a thread of its own fetches.
+        self._cache_lock, self._download_lock = threading.Lock(), threading.Lock()
         # A pickled file is reopened with these options, and the entity tag keeps it on the same version.
         options |= {"size": download.entry.size, "etag": download.entry.etag}
         super().__init__(fs, path, cache_type=cache_type, **options)
 
     def _fetch_range(self, start: int, end: int) -> bytes:
-        self._download.seek(start)
-        return self._download.read(max(end - start, 0))
+        with self._download_lock:
+            self._download.seek(start)
+            return self._download.read(max(end - start, 0))
+
+    def read(self, length: int | None = -1) -> bytes:
+        """Read ``length`` bytes, or all remaining bytes."""
+        # DuckDB's threads seek and read on one file, and only the interpreter lock keeps each pair together. The
+        # range is therefore claimed before any call or wait, at which another thread could run.
+        if length is not None and length.__class__ is not int:  # NumPy's integers can overflow
+            length = int(length)
+        start = end = self.loc
+        if start < self.size:
+            end = self.size if length is None or length < 0 or length > self.size - start else start + length
+        self.loc = end
+        try:
+            with self._cache_lock:
+                if self.closed:
+                    raise ValueError("I/O operation on closed file")
+                content: bytes = self.cache._fetch(start, end) if start < end else b""
+        except BaseException:
+            self.loc = start
+            raise
+        return content
 
     def readline(self, size: int | None = -1) -> bytes:
         """Read one line. The inherited method would read a block of several megabytes for each."""
-        self._download.seek(self.tell())
-        line = self._download.readline(size)
-        self.seek(len(line), io.SEEK_CUR)
-        return line
+        with self._download_lock:
+            while True:
+                start = self._download.seek(self.loc)
+                line = self._download.readline(size)
+                end = start + len(line)
+                if self.loc == start:  # otherwise, another thread has claimed these bytes
+                    self.loc = end
+                    return line
 
     def close(self) -> None:
         """Release the connection."""
-        super().close()
+        with self._cache_lock:
+            super().close()
         if self.closed:  # fsspec's archive file systems can keep a file open
             self._download.close()
 
@@ -60,6 +89,7 @@ class Writer(io.BufferedIOBase):
         self.path = path
         self._publish = publish
         self._autocommit = autocommit
+        self._lock = threading.RLock()
         self._spool = tempfile.SpooledTemporaryFile(MAX_MEMORY_BYTES)  # noqa: SIM115 - discard() closes it
         # A file that is opened in an exception handler is not closed because of that exception.
         self._earlier_error = sys.exception()
@@ -75,17 +105,19 @@ class Writer(io.BufferedIOBase):
 
     def seek(self, offset: int, whence: int = io.SEEK_SET) -> int:
         """Change the position, and return the new one."""
-        return self._spool.seek(offset, whence)
+        with self._lock:
+            return self._spool.seek(offset, whence)
 
     def write(self, data: Buffer) -> int:
         """Add bytes at the current position. If that fails, the file is discarded."""
-        if self.closed:
-            raise ValueError("I/O operation on closed file")
-        try:
-            return self._spool.write(data)
-        except OSError:
-            self.discard()
-            raise
+        with self._lock:
+            if self.closed:
+                raise ValueError("I/O operation on closed file")
+            try:
+                return self._spool.write(data)
+            except OSError:
+                self.discard()
+                raise
 
     def close(self) -> None:
         """
@@ -95,6 +127,10 @@ class Writer(io.BufferedIOBase):
         That looks the same as a call in an ``except`` clause, where returning would report a write that has not
         happened. The exception is therefore raised again.
         """
+        with self._lock:
+            self._close()
+
+    def _close(self) -> None:
         if self.closed:
             return
         if self._is_abandoned:
@@ -124,8 +160,9 @@ class Writer(io.BufferedIOBase):
 
     def discard(self) -> None:
         """Close the file without publishing it."""
-        super().close()
-        self._spool.close()
+        with self._lock:
+            super().close()
+            self._spool.close()
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -162,7 +199,8 @@ class Appender(Writer):
 
     def seek(self, offset: int, whence: int = io.SEEK_SET) -> int:
         """Return the position, which cannot leave the end of the file."""
-        end = self._start + self._spool.tell()
+        with self._lock:
+            end = self._start + self._spool.tell()
         if offset != (end if whence == io.SEEK_SET else 0):
             raise io.UnsupportedOperation(f"cannot seek in {self.path}, because it is open for appending")
         return end
@@ -182,19 +220,21 @@ class CompressingWriter(io.BufferedIOBase):
 
     def write(self, data: Buffer) -> int:
         """Compress bytes."""
-        return self._compressor.write(data)
+        with self._writer._lock:
+            return self._compressor.write(data)
 
     def close(self) -> None:
         """See :meth:`Writer.close`."""
-        if self.closed:
-            return
-        super().close()
-        try:
-            self._compressor.close()
-        except BaseException:
-            self._writer.discard()
-            raise
-        self._writer.close()
+        with self._writer._lock:
+            if self.closed:
+                return
+            super().close()
+            try:
+                self._compressor.close()
+            except BaseException:
+                self._writer.discard()
+                raise
+            self._writer.close()
 
     def __del__(self) -> None:
         self._dealloc_warn(self)

@@ -1,5 +1,6 @@
 """The transactions of the fsspec file system, which publish several files at once."""
 
+import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 
@@ -7,6 +8,8 @@ from fsspec.transaction import Transaction
 
 from callfs.client.fsspec_files import Writer
 from callfs.client.parallel import run_all
+
+_reordering = threading.Lock()
 
 
 class ConcurrentTransaction(Transaction):  # type: ignore[misc]
@@ -27,8 +30,9 @@ class ConcurrentTransaction(Transaction):  # type: ignore[misc]
         try:
             yield
         finally:
-            opened = [self.files.pop() for _ in range(start, len(self.files))][::-1]
-            self.files.extend(sorted(opened, key=lambda file: positions.get(file.path, -1)))
+            with _reordering:
+                opened = [self.files.pop() for _ in range(start, len(self.files))][::-1]
+                self.files.extend(sorted(opened, key=lambda file: positions.get(file.path, -1)))
 
 
 class _Batch:

@@ -82,14 +82,41 @@ def test_servers_and_logins(fs, daemon, home, top, monkeypatch):
         fs.ls("callfs://nowhere/")
     with pytest.raises(ValueError, match="callfs://default/"):
         fs.ls(f"callfs://{home}")
-    with pytest.raises(TypeError, match="unknown storage option key"):
-        fsspec.filesystem("callfs", key="secret")
+    with pytest.raises(TypeError, match="unknown storage option token; .* endpoint_url and key"):
+        fsspec.filesystem("callfs", token="secret")
     assert daemon.keys["alice"] not in f"{fs!r} {vars(fs)} {fs.to_json()} {pickle.dumps(fs)}"
     assert top in fs.ls("callfs://default", detail=False)
     monkeypatch.setenv("CALLFS_CLIENT_URL", daemon.origin)
     monkeypatch.setenv("CALLFS_CLIENT_KEY", daemon.keys["bob"])
     with pytest.raises(PermissionError):
         fs.cat(f"{top}/secret")
+
+
+def test_a_server_in_the_storage_options(fs, daemon, home, top):
+    fs.pipe(f"{top}/secret", b"secret", private=True)
+    bob = fsspec.filesystem("callfs", endpoint_url=daemon.origin, key=f"{daemon.keys['bob']}\n")
+    for each in (bob, pickle.loads(pickle.dumps(bob))):
+        assert top in each.ls("default", detail=False)
+        with pytest.raises(PermissionError):
+            each.cat(f"{top}/secret")
+    with pytest.raises(ValueError, match="must start with callfs://default/"):
+        bob.ls("callfs://bob/")
+    for half in ({"key": "a"}, {"endpoint_url": daemon.origin}, {"endpoint_url": "", "key": ""}, {"ca_file": "a"}):
+        with pytest.raises(InvalidLogin, match="both endpoint_url and key"):
+            fsspec.filesystem("callfs", **half)
+
+
+@pytest.mark.parametrize("transport", ["tls"])
+def test_a_private_ca_in_the_storage_options(daemon, no_login, top):
+    options = {"endpoint_url": daemon.origin, "key": daemon.keys["alice"]}
+    assert fsspec.filesystem("callfs", ca_file=daemon.cert_path, **options).isdir(top)
+    with pytest.raises(ConnectionFailed, match="not trusted"):
+        fsspec.filesystem("callfs", **options).isdir(top)
+
+
+def test_every_conformance_suite_runs():
+    suites = {each for name, each in vars(abstract).items() if name.endswith("Tests")}
+    assert suites == set(TestConformance.__bases__) - {abstract.AbstractFixtures}
 
 
 @pytest.mark.parametrize("name", ["a b", "a%20b", "a#b", "a?b", "a*b", "a[x]b", "aäb 日本"])

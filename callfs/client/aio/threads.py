@@ -3,6 +3,7 @@
 import asyncio
 import inspect
 import sys
+import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
@@ -39,12 +40,15 @@ class Threads:
             raise ValueError(f"max_threads must be an integer of at least 1, not {limit!r}")
         self._limit = limit
         self._executors: dict[Pool, ThreadPoolExecutor] = {}
+        self._lock = threading.Lock()
+        """The event loops of several threads can share a client, and one of them can close it."""
 
     async def run[T](self, function: Callable[[], T], pool: Pool = Pool.REQUESTS) -> T:
         """Return the result of a function. A cancellation does not wait for the thread to clean up."""
         call, context = _TaskCall(), copy_context()
         context.run(calls.current.set, call)
-        job = self._executor(Pool.UNLIMITED if _is_in_callback.get() else pool).submit(context.run, function)
+        with self._lock:
+            job = self._executor(Pool.UNLIMITED if _is_in_callback.get() else pool).submit(context.run, function)
         job.add_done_callback(lambda _: call.finish())
         try:
             await call.serve()
@@ -58,8 +62,9 @@ class Threads:
 
     def close(self) -> None:
         """Let the threads end once they have finished their calls."""
-        while self._executors:
-            self._executors.popitem()[1].shutdown(wait=False)
+        with self._lock:
+            while self._executors:
+                self._executors.popitem()[1].shutdown(wait=False)
 
     def _executor(self, pool: Pool) -> ThreadPoolExecutor:
         if pool not in self._executors:
