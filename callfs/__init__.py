@@ -5,6 +5,7 @@ Each subpackage describes its contents in its own ``__init__``. The top-level mo
 
 - ``model``: value types shared by all modules
 - ``paths``: path validation and canonicalization
+- ``patterns``: the syntax of the shell patterns in commands, searches and settings
 - ``account_rules``: the rules for the names, passwords and homes of accounts
 - ``bucket_names``: the rules for the names of new buckets
 - ``permissions``, ``grants``: access control rules, and the grants that directories store

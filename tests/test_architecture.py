@@ -24,6 +24,7 @@ VALUES = (
     "callfs.model",
     "callfs.errors",
     "callfs.paths",
+    "callfs.patterns",
     "callfs.account_rules",
     "callfs.bucket_names",
     "callfs.permissions",

@@ -13,6 +13,7 @@ from operator import attrgetter
 from pathlib import Path
 from typing import Annotated, Any, get_type_hints
 
+from callfs import patterns
 from callfs.account_rules import is_numbered
 from callfs.bucket_names import NEW_BUCKET_RULE, is_new_bucket_name
 from callfs.config import addresses
@@ -139,7 +140,9 @@ class OidcConfig:
     create_users: Flag = False
     name_claim: Annotated[str, Text()] = "preferred_username"
     groups_claim: Annotated[str, Text()] = "groups"
-    groups_filter: Annotated[tuple[str, ...], ListOf(Text())] = ("*",)
+    groups_filter: Annotated[
+        tuple[str, ...], ListOf(Text("a pattern like files-* or {staff,admins}", patterns.is_valid))
+    ] = ("*",)
     allowed_groups: Annotated[tuple[str, ...], ListOf(Text())] = ()
     allowed_domains: Annotated[
         tuple[str, ...], ListOf(Matching(r"[A-Za-z0-9.-]+", "a domain like example.org"))

@@ -5,11 +5,12 @@ Case and Unicode normalization are always ignored. Words also ignore accents, an
 UI has the same rules in ``callfs/web/ui/static/common/words.js``.
 """
 
-import fnmatch
 import re
 import unicodedata
 from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache
+
+from callfs import patterns
 
 _ACCENTS = re.compile(
     "[\u0300-\u036f\u1ab0-\u1aff\u1dc0-\u1dff\ufe00-\ufe0f\ufe20-\ufe2f"
@@ -28,7 +29,6 @@ _QUOTE = re.compile('["\u201c-\u201f\u00ab\u00bb\u300c-\u300f]')
 _SINGLE_QUOTED = re.compile("(?<![^ ])['\u201a](.+?)'(?![^ ])")
 """Single quotation marks count only around whole words, because they are also apostrophes."""
 _SPACES = re.compile(r"[\t-\r ]+")
-_WILDCARDS = re.compile(r"\[.*\]|[*?]", re.DOTALL)
 _NON_ASCII = re.compile(r"([^\x00-\x7f]+)")
 _SAMPLE_CHARACTERS = 20_000
 
@@ -152,12 +152,19 @@ class NameWords(NameFilter):
 
 
 class NamePattern(NameFilter):
-    """A pattern for a whole name, with the wildcards ``*``, ``?`` and ``[...]``."""
+    """
+    A pattern for a whole name.
+
+    :raises callfs.patterns.InvalidPattern: the pattern is invalid.
+    """
 
     def __init__(self, pattern: str, ignore_accents: bool = False) -> None:
         fold = _without_accents if ignore_accents else _without_case
-        folded = fold(pattern)
-        super().__init__(fold, fnmatch.translate(folded), _WILDCARDS.split(folded))
+        options = patterns.alternatives(unicodedata.normalize("NFC", pattern))
+        expression = "|".join(patterns.translate(each, fold=fold) for each in options)
+        first, *others = (patterns.literals(each, fold) for each in options)
+        shared = [text for text in first if all(text in other for other in others)]
+        super().__init__(fold, rf"(?:{expression})\Z", shared)
         self._with_accents = NamePattern(pattern) if ignore_accents and re.search(r"[?[]", pattern) else None
         """Folding turns ß into two characters and changes sets. Ignoring accents must not lose those matches."""
 

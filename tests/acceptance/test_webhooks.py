@@ -204,6 +204,15 @@ def test_responses(admin, receiver):
     assert [each.target for each in receiver.requests] == ["/hook", "/hook"]
 
 
+def test_a_pattern_is_refused_unless_it_is_a_name(admin, receiver):
+    for path in ("/inbox/*.pdf", "/{in,out}box", "/Trip [2024]"):
+        with pytest.raises(BadRequest, match="not a pattern"):
+            admin.add_webhook(receiver.url, path)
+    assert list(admin.webhooks()) == []
+    admin.mkdir("/Trip [2024]")
+    assert admin.add_webhook(receiver.url, "/Trip [2024]").path == "/Trip [2024]"
+
+
 def test_bad_urls(admin):
     tails = ["/x y", "/#x", ":0", ":99999", ":x", "/é", "/\n", "/" + "x" * 2000]
     urls = ["", "127.0.0.1", "ftp://127.0.0.1", "http://", "http://[::1", "http://a..b"]

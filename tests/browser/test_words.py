@@ -7,6 +7,7 @@ import unicodedata
 from urllib.parse import quote
 
 from callfs.metadata.name_patterns import NamePattern, PathQuery, terms_in, words_in
+from callfs.patterns import is_valid
 from tests.support import words
 
 BOTH = """async ([texts, names, folder]) => {
@@ -53,6 +54,8 @@ def test_random_names(page):
     texts = [text(3) for _ in range(300)] + [text(7, "as  \"'\u201c/") for _ in range(200)]
     texts += [f"*{text(3, ALPHABET + '??**')}{rng.choice('*?')}" for _ in range(300)]
     texts += [f"*[{rng.choice(('', '!'))}{text(4, 'abséß--]^')}]*" for _ in range(200)]
+    texts += [f"*{{{text(2, 'abs?')},{text(2, 'éß*')}}}*" for _ in range(100)]
+    texts = [each for each in texts if "*" not in each or is_valid(each)]  # the server refuses the others
     results = json.loads(page.evaluate(BOTH, [texts, names, None]))
     assert sum(0 < len(found) < len(names) for found, _ in results) > len(texts) / 2
     for each, (found, _) in zip(texts, results, strict=True):

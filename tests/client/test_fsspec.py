@@ -82,7 +82,7 @@ def test_servers_and_logins(fs, daemon, home, top, monkeypatch):
         fs.ls("callfs://nowhere/")
     with pytest.raises(ValueError, match="callfs://default/"):
         fs.ls(f"callfs://{home}")
-    with pytest.raises(TypeError, match="unknown storage option token; .* endpoint_url and key"):
+    with pytest.raises(TypeError, match=r"unknown storage option token; .* endpoint_url and key"):
         fsspec.filesystem("callfs", token="secret")
     assert daemon.keys["alice"] not in f"{fs!r} {vars(fs)} {fs.to_json()} {pickle.dumps(fs)}"
     assert top in fs.ls("callfs://default", detail=False)

@@ -46,6 +46,9 @@ PATTERNS = {
     "tax*202[!4]": {"Tax return 2023"},
     "*n 202[0-9]": {"Tax return 2023", "tax return 2024"},
     "*[[]x]": {"100%_[x]"},
+    r"*\[x\]": {"100%_[x]"},
+    "{tax*3,stra{ß,x}e}": {"Tax return 2023", "Straße", "STRASSE"},
+    "[[:upper:]]ax*[^[:alpha:]4]": {"Tax return 2023"},
     "*？": {"why？"},
     "*a" * 30 + "*b": set(),
 }

@@ -1,15 +1,48 @@
-"""The patterns of ``--exclude``."""
+"""The patterns of ``--exclude`` and ``--exclude-from``."""
 
 import re
 import unicodedata
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+
+import click
 
 from callfs.cli.files.failures import UsageFailure
 from callfs.cli.files.trees import Item, Kind, lineage, parent
+from callfs.patterns import InvalidPattern, alternatives, escape, is_valid, translate
+from callfs.runtime.portable import WINDOWS
 
-_TOKEN = re.compile(r"\*\*/|\*\*|\[[!^]?[^\]/]+\]|.", re.DOTALL)
-_WILDCARDS = {"**/": "(?:.*/)?", "**": ".*", "*": "[^/]*", "?": "[^/]"}
+_PLAIN_TOKEN = re.compile(r"\[[!^]?[^\]/]+\]|.", re.DOTALL)
+_PADDING = re.compile(r"^[\s\ufeff\u200b]+|(?<!\\)[\s\ufeff\u200b]+$")
+_MISTAKES = {
+    r"^(\./)?/*$": "it matches nothing; specify a name or a pattern such as '*.tmp'",
+    r"^[\s\ufeff]|(?<!\\)\s$": r"a name starts or ends with a space; remove it, or write '\ ' for it",
+    r"^(!|[-+] )": r"there are no rules that include; remove its prefix, or put \ before it if it is literal",
+    r"^(['\"]).*\1$": "its quotes would be part of the name; remove them, or use double quotes in cmd.exe",
+    r"[^/]//+[^/]|(^|/)\.\.(/|$)|(/|^)\.$|/\./|^~/|^[A-Za-z]:/": "it is not below SOURCE; write it as /dir/name",
+}
+"""The forms that other tools, shells and editors leave in a pattern, with which it would match nothing."""
+
+exclude_from_option = click.option(
+    "--exclude-from",
+    "exclude_files",
+    multiple=True,
+    metavar="FILE",
+    help="Read patterns for --exclude from a file, one per line. Can be repeated.",
+)
+
+
+def given_patterns(values: Iterable[str], files: Iterable[str]) -> tuple[str, ...]:
+    """
+    Return the patterns of ``--exclude`` and ``--exclude-from``.
+
+    :raises UsageFailure: a file cannot be read, or a pattern is invalid.
+    """
+    given = [("--exclude", each) for each in values] + [each for path in files for each in _read_patterns(path)]
+    for place, pattern in given:
+        if problem := _problem(pattern):
+            raise UsageFailure(f"{place} {_quoted(pattern)} is not a valid pattern: {problem}")
+    return tuple(dict.fromkeys(pattern for _, pattern in given))
 
 
 def is_sync_state(name: str) -> bool:
@@ -23,16 +56,17 @@ class Excludes:
 
     A pattern matches the end of a path, or the whole path if it starts with a slash. With a trailing slash it
     matches only directories. Patterns are case-sensitive, but on a case-insensitive disk they protect an entry from
-    deletion in any case.
+    deletion in any case. Brackets, braces and backslashes also match their own text, so ``Trip [2024]`` excludes
+    that name besides ``Trip 2``.
 
+    :param patterns: the result of :func:`given_patterns`, or patterns that a sync has saved.
     :param sync_state: whether to also exclude the names for which :func:`is_sync_state` is true.
-    :raises UsageFailure: a pattern is invalid.
     """
 
     def __init__(self, patterns: Iterable[str] = (), *, sync_state: bool = False) -> None:
         self.patterns = tuple(patterns)
         self._sync_state = sync_state
-        self._expressions = [_compile(pattern) for pattern in self.patterns]
+        self._expressions = _compile(self.patterns)
         self._caseless = [re.compile(each.pattern, each.flags | re.IGNORECASE) for each in self._expressions]
 
     def __contains__(self, item: Item) -> bool:
@@ -85,6 +119,12 @@ class ExcludeOptions:
             if pattern not in saved:
                 known = ", ".join(f"'{each}'" for each in saved) or "none"
                 note(f"warning: the sync has no pattern '{pattern}' to drop; it has {known}")
+        for pattern in saved:
+            if pattern not in self.dropped and (problem := _problem(pattern)):
+                note(
+                    f"warning: the saved pattern {_quoted(pattern)} may exclude less than intended, so replace it "
+                    f"with --drop-exclude and --exclude: {problem}"
+                )
         return tuple(each for each in dict.fromkeys((*saved, *self.added)) if each not in self.dropped)
 
 
@@ -95,22 +135,70 @@ def _matches(expressions: list[re.Pattern[str]], item: Item) -> bool:
     return any(expression.search(path) for expression in expressions)
 
 
-def _compile(pattern: str) -> re.Pattern[str]:
-    text = unicodedata.normalize("NFC", pattern[1:] if pattern.startswith("./") else pattern)
-    if not text.strip("/"):
-        raise UsageFailure(f"--exclude '{pattern}' matches nothing; specify a name or a pattern such as '*.tmp'")
-    body = "".join(map(_translate, _TOKEN.findall(text.strip("/"))))
-    start, end = "^/" if text.startswith("/") else "/", "/" if text.endswith("/") else "/?"
+def _compile(patterns: Iterable[str]) -> list[re.Pattern[str]]:
+    """Return one expression for the anchored patterns, which starts with ``^``, and one for the others."""
+    bodies: dict[str, dict[str, None]] = {}
+    for pattern in patterns:
+        pattern = unicodedata.normalize("NFC", pattern)
+        # A sync may have saved a pattern that is no longer accepted.
+        readings = alternatives(pattern) if is_valid(pattern) else []
+        for each in (*readings, _verbatim(pattern), escape(pattern, keep="*?")):
+            text = each[1:] if each.startswith("./") else each
+            # The lookbehind keeps a final wildcard from matching the empty name after a directory's slash.
+            body = f"{translate(text.strip('/'), is_path=True)}(?<!/){'/' if text.endswith('/') else '/?'}"
+            bodies.setdefault("^/" if text.startswith("/") else "/", {})[body] = None
+    return [re.compile(rf"{start}(?:{'|'.join(each)})\Z", re.DOTALL) for start, each in bodies.items()]
+
+
+def _verbatim(pattern: str) -> str:
+    """Return the pattern in which only wildcards and plain sets are special. Saved patterns can rely on that."""
+
+    def rewrite(match: re.Match[str]) -> str:
+        token = match[0]
+        if len(token) == 1:
+            return escape(token, keep="*?")
+        negation = token[1] if token[1] in "!^" and len(token) > len("[!]") else ""
+        members = re.sub(r"[^-]", r"\\\g<0>", token[1 + len(negation) : -1])
+        return f"[{negation}{members}]"
+
+    return _PLAIN_TOKEN.sub(rewrite, pattern)
+
+
+def _problem(pattern: str) -> str | None:
+    """Return why a pattern cannot mean what it seems to, and how to correct it."""
     try:
-        # The lookbehind keeps a final wildcard from matching the empty name after a directory's slash.
-        return re.compile(rf"{start}{body}(?<!/){end}\Z", re.DOTALL)
-    except re.error as error:
-        raise UsageFailure(f"--exclude '{pattern}' is not a valid pattern: {error.msg}") from error
+        options = alternatives(unicodedata.normalize("NFC", pattern))
+    except InvalidPattern as error:
+        return str(error)
+    if WINDOWS and re.search(r"\\[*?]", pattern):
+        return "no name on Windows has * or ?; separate names with /"
+    mistakes = (problem for each in options for rule, problem in _MISTAKES.items() if re.search(rule, each))
+    return next(mistakes, None)
 
 
-def _translate(token: str) -> str:
-    if token.startswith("[") and len(token) > 1:
-        negated = token[1] in "!^" and len(token) > len("[!]")
-        members = "-".join(map(re.escape, token[1 + negated : -1].split("-")))
-        return f"(?!/)[{'^' if negated else ''}{members}]"
-    return _WILDCARDS.get(token) or re.escape(token)
+def _quoted(pattern: str) -> str:
+    return f"'{pattern}'" if pattern.isprintable() else repr(pattern)
+
+
+def _read_patterns(path: str) -> Iterator[tuple[str, str]]:
+    """Yield each pattern of a file with its location."""
+    try:
+        with open(path, encoding="utf-8-sig") as file:
+            text = file.read()
+    except OSError as error:
+        raise UsageFailure(f"cannot read --exclude-from {path}: {error.strerror}") from error
+    except UnicodeDecodeError as error:
+        raise UsageFailure(f"--exclude-from {path} is not in UTF-8; save it as UTF-8") from error
+    if not text.strip():  # a failed export leaves such a file
+        raise UsageFailure(f"--exclude-from {path} is empty; if it should exclude nothing, add the line '# none'")
+    for number, line in enumerate(text.split("\n"), 1):
+        place = f"{path}, line {number}:"
+        pattern = _PADDING.sub("", line)
+        if not pattern or re.match(r"#+(\s|$)|#[-=*#]{2}", pattern):
+            continue
+        if pattern.startswith("#") or re.search(r"\s#(\s|$)", pattern):  # #recycle and #*# are common patterns
+            raise UsageFailure(
+                f"{place} {_quoted(pattern)} could be a comment or a pattern; put a comment on its own line after "
+                r"'# ', or write \# for a literal #"
+            )
+        yield place, pattern

@@ -55,7 +55,7 @@ def find(
 
     PATH defaults to the root. Other users' private directories are not searched.
 
-    --name has the wildcards *, ? and [...], so write [[] for a literal bracket.
+    --name has the wildcards *, ?, [...] and {a,b}, so write [[] for a literal bracket.
     """
     with report_failures("find") as failures:
         required = {key: value if has_value else None for key, has_value, value in (t.partition("=") for t in tags)}

@@ -26,6 +26,7 @@ from callfs.client import (
 )
 from callfs.client.parallel import IN_FLIGHT, run_all
 from callfs.client.readers import KEEP, PRIVATE
+from callfs.patterns import escape, translate
 from callfs.runtime.portable import WINDOWS, quote
 
 
@@ -273,7 +274,8 @@ def _expand(client: Client, parts: list[str]) -> list[str]:
 
 def _matches(client: Client, part: str, is_last: bool, directory: str) -> list[str]:
     entries = list(_entries(client, directory or "/"))
-    pattern = re.compile(re.escape(part).replace(r"\*", ".*").replace(r"\?", "."), re.DOTALL)
+    # Brackets and braces are common in paths, and must not make rm delete other entries.
+    pattern = re.compile(translate(escape(part, keep="*?")), re.DOTALL)
     names = [entry.name for entry in entries if entry.name == part] or [
         entry.name for entry in entries if pattern.fullmatch(entry.name) and (entry.is_directory or is_last)
     ]

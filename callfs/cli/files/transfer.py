@@ -13,7 +13,7 @@ import click
 from callfs.cli.files.browse import write_to_stdout
 from callfs.cli.files.common import implied_option, jobs_option, printable
 from callfs.cli.files.copiers import Downloader, Uploader
-from callfs.cli.files.excludes import Excludes, is_sync_state
+from callfs.cli.files.excludes import Excludes, exclude_from_option, given_patterns, is_sync_state
 from callfs.cli.files.failures import (
     STATUS_HELP,
     NameCollision,
@@ -74,13 +74,19 @@ def default_modes_option[F: Callable[..., Any]](function: F) -> F:
 @click.command(epilog=STATUS_HELP)
 @click.argument("sources", nargs=-1, required=True, metavar="[NAME:]SOURCE... [TARGET]")
 @_exclude_option
+@exclude_from_option
 @_dry_run_option
 @default_modes_option
 @_recursive_option
 @jobs_option
 @json_report("changes")
 def get(
-    sources: tuple[str, ...], excludes: tuple[str, ...], dry_run: bool, default_modes: bool, jobs: int | None
+    sources: tuple[str, ...],
+    excludes: tuple[str, ...],
+    exclude_files: tuple[str, ...],
+    dry_run: bool,
+    default_modes: bool,
+    jobs: int | None,
 ) -> None:
     """
     Download files and directories from a server.
@@ -94,6 +100,7 @@ def get(
     """
     exit_on_signals("get")
     with report_failures("get") as failures:
+        excludes = given_patterns(excludes, exclude_files)
         *patterns, destination = sources if len(sources) > 1 else (*sources, ".")
         check_not_empty(destination)
         if is_remote(destination) and ":/" in destination and not os.path.lexists(destination.partition("/")[0]):
@@ -213,6 +220,7 @@ def _reporter(source: Tree, options: SyncOptions) -> Report | None:
 )
 @click.option("--private", is_flag=True, help="Make the uploads private, including the files that they replace.")
 @_exclude_option
+@exclude_from_option
 @_dry_run_option
 @default_modes_option
 @_recursive_option
@@ -224,6 +232,7 @@ def put(
     content_type: str | None,
     private: bool,
     excludes: tuple[str, ...],
+    exclude_files: tuple[str, ...],
     dry_run: bool,
     default_modes: bool,
     jobs: int | None,
@@ -240,6 +249,7 @@ def put(
     """
     exit_on_signals("put")
     with report_failures("put") as failures:
+        excludes = given_patterns(excludes, exclude_files)
         example = "/"
         if target and not sources and (home := home_instead_of(Servers(), parse("/"))):
             example = _as_directory(home.path)

@@ -5,10 +5,11 @@ import sys
 import click
 
 from callfs.cli.files.common import json_option, print_json, printable, utc_time
-from callfs.cli.files.failures import STATUS_HELP, report_failures
+from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
 from callfs.cli.files.remote_paths import Servers, parse
 from callfs.cli.interrupt import cleanup_on_signal, exit_on_signals
 from callfs.client import Change
+from callfs.patterns import has_wildcards
 from callfs.runtime.portable import WINDOWS
 
 _INTERRUPTED_STATUS = 130
@@ -29,6 +30,11 @@ def watch(path: str, cursor: str | None, as_json: bool) -> None:
     with report_failures("watch") as failures:
         remote = parse(path)
         client = Servers().client(remote)
+        if cursor is None and has_wildcards(remote.path) and not client.exists(remote.path):
+            raise UsageFailure(
+                f"watch takes a path, not a pattern, and {remote.path} does not exist; specify a directory, or "
+                "create the entry first if that is its name"
+            )
         changes = client.watch(remote.path, cursor, on_outage=lambda error: failures.note(f"{error}; retrying"))
         printed = changes.cursor
         is_printing = False

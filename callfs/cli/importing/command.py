@@ -7,7 +7,7 @@ from typing import Any
 import click
 
 from callfs import paths
-from callfs.cli.files.excludes import Excludes
+from callfs.cli.files.excludes import Excludes, exclude_from_option, given_patterns
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
 from callfs.cli.files.prompts import read_secret
 from callfs.cli.importing import overlap
@@ -33,6 +33,7 @@ lazy from callfs.cli.importing.server import KEY_VARIABLE, ServerSource, split_u
 @click.option(
     "--exclude", metavar="PATTERN", multiple=True, help="Skip entries that match, such as '*.tmp'. Can be repeated."
 )
+@exclude_from_option
 @click.option("--owner", metavar="USER", help="Owner of the new files and directories.")
 @click.option(
     "--overwrite",
@@ -54,7 +55,12 @@ lazy from callfs.cli.importing.server import KEY_VARIABLE, ServerSource, split_u
 @click.argument("destination")
 @json_report()
 def import_command(
-    source: str, destination: str, exclude: tuple[str, ...], ca_file: str | None, **options: Any
+    source: str,
+    destination: str,
+    exclude: tuple[str, ...],
+    exclude_files: tuple[str, ...],
+    ca_file: str | None,
+    **options: Any,
 ) -> None:
     """
     Copy the contents of SOURCE into the directory DESTINATION of the running node.
@@ -84,7 +90,7 @@ def import_command(
     """
     loaded = load_configuration(config_path(), warn=False)
     with report_failures("import") as failures:
-        chosen = ImportOptions(excludes=Excludes(exclude), **options)
+        chosen = ImportOptions(excludes=Excludes(given_patterns(exclude, exclude_files)), **options)
         opened = _open_source(loaded, source, destination, chosen.move, ca_file)
         exit_on_signals("import")
         import_tree(loaded.config, opened, destination, chosen, failures)

@@ -8,7 +8,7 @@ import click
 
 from callfs.cli.files.common import jobs_option, json_option, print_json, printable
 from callfs.cli.files.copiers import Uploader
-from callfs.cli.files.excludes import ExcludeOptions, Excludes
+from callfs.cli.files.excludes import ExcludeOptions, Excludes, exclude_from_option, given_patterns
 from callfs.cli.files.failures import FAILURE_STATUS, STATUS_HELP, Failures, UsageFailure, report_failures
 from callfs.cli.files.home_hint import suggest_home_if_denied
 from callfs.cli.files.local_arguments import local_argument
@@ -66,6 +66,7 @@ from callfs.runtime.portable import WINDOWS
     help="Neither copy nor delete matching entries, such as '*.tmp', 'cache/' or '/top/name'. Can be repeated. "
     "--two-way and --watch keep the patterns for later runs.",
 )
+@exclude_from_option
 @click.option(
     "--drop-exclude",
     "dropped",
@@ -97,6 +98,7 @@ def sync(
     watch: bool,
     forget: bool,
     excludes: tuple[str, ...],
+    exclude_files: tuple[str, ...],
     dropped: tuple[str, ...],
     share: bool,
     default_modes: bool,
@@ -145,6 +147,7 @@ def sync(
             raise UsageFailure(
                 "--drop-exclude requires --two-way or a SOURCE on a server, and cannot be combined with --forget"
             )
+        excludes = given_patterns(excludes, exclude_files)
         patterns = ExcludeOptions(excludes, dropped)
         if two_way:
             one_way = {"--delete": delete, "--allow-empty": allow_empty, "--checksum": checksum, "--share": share}

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 from twisted.logger import Logger
 
-from callfs.errors import Conflict, CursorExpired, NotFound
+from callfs.errors import BadRequest, Conflict, CursorExpired, NotFound
 from callfs.fs.changes.feed import ChangeFeed
 from callfs.fs.changes.view import Event
 from callfs.fs.feed_entries import Cursor, latest_cursor
@@ -19,6 +19,7 @@ from callfs.ids import TokenBytes
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import DropRecords, Stored, key_range
 from callfs.model import Principal
+from callfs.patterns import has_wildcards
 
 MAX_HOOKS = 100
 
@@ -70,9 +71,15 @@ class Webhooks:
         """
         Add a webhook for all later changes, and return it with its signing secret.
 
-        :raises callfs.errors.BadRequest: the URL is malformed or its address is not allowed.
+        :raises callfs.errors.BadRequest: the URL is malformed or its address is not allowed, or the path is a
+            pattern.
         :raises Conflict: there are too many webhooks.
         """
+        if has_wildcards(path) and await self._metadata.get(path) is None:
+            raise BadRequest(
+                f"a webhook takes a path, not a pattern, and {path} does not exist; specify a directory and filter "
+                "in the receiver, or create the entry first if that is its name"
+            )
         await self._sender.check(url)
         if len(await HOOKS.read_page(self._metadata)) >= MAX_HOOKS:
             raise Conflict(f"there are already {MAX_HOOKS} webhooks; remove one first")

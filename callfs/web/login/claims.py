@@ -1,12 +1,12 @@
 """Decides from a person's claims whether they may sign in, and which groups they get."""
 
 from collections.abc import Mapping
-from fnmatch import fnmatchcase
 from typing import Any
 
 from callfs.config.schema import OidcConfig
 from callfs.errors import AuthenticationFailed, Conflict, PermissionDenied, ServiceUnavailable
 from callfs.metadata.accounts import OIDC_PREFIX, is_oidc_group
+from callfs.patterns import compile_pattern
 
 Claims = Mapping[str, Any]
 
@@ -96,7 +96,7 @@ def groups_of(claims: Claims, settings: OidcConfig) -> list[str]:
         OIDC_PREFIX + name
         for pattern in settings.groups_filter
         for name in _claimed_groups(claims, settings)
-        if fnmatchcase(name, pattern) and is_oidc_group(OIDC_PREFIX + name)
+        if compile_pattern(pattern).match(name) and is_oidc_group(OIDC_PREFIX + name)
     ]
 
 

@@ -11,9 +11,10 @@ from callfs.errors import BadRequest
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.search import Criteria
 from callfs.metadata import user_attributes
-from callfs.metadata.name_patterns import terms_in, words_in
+from callfs.metadata.name_patterns import NamePattern, terms_in, words_in
 from callfs.model import Inode, InodeType, Principal
 from callfs.paths import MAX_SEGMENT_BYTES
+from callfs.patterns import InvalidPattern
 from callfs.permissions import may_read_entry
 from callfs.web.messages import Request
 from callfs.web.parameters import parse_time
@@ -33,7 +34,7 @@ _QUERY = _filter(
     "Case, accents and order are ignored.",
 )
 _WORDS = _filter("words", "Words that the name must all contain. Case, accents and order are ignored.")
-_NAME = _filter("name", "A pattern for the whole name, with the wildcards [...], * and ?. Case is ignored.")
+_NAME = _filter("name", "A pattern for the whole name, with *, ?, [...] and {a,b}. Case is ignored.")
 _IGNORE_ACCENTS = _filter("ignore_accents", "Whether name also ignores accents.", bool)
 _TYPE = _filter("type", "The type of the entries.", Literal["file", "directory"])
 _MIN_SIZE = _filter("min_size", "Only files of at least this many bytes.", _Size)
@@ -119,6 +120,11 @@ def _criteria(request: Request) -> Criteria:
         raise BadRequest(
             f"name must be a pattern of 1 to {MAX_SEGMENT_BYTES} characters without '/', such as *.jpg"
         )
+    try:
+        if name is not None:
+            NamePattern(name)
+    except InvalidPattern as error:
+        raise BadRequest(f"name is not a valid pattern: {error}") from error
     ignore_accents = bool(_IGNORE_ACCENTS.of(request))
     if ignore_accents and name is None:
         raise BadRequest("ignore_accents applies only to name; add a pattern such as name=*resume*")

@@ -35,20 +35,62 @@ function termsIn(text) {
 
 const isPattern = (text) => partsOf(text).some(({ part, isQuoted }) => !isQuoted && /[*?]/.test(part));
 
-/** Return a predicate on a character for one part of a pattern: a character, "?" or a set. */
-function characterTest(part) {
-  if (part === "?") return () => true;
-  if (!part.startsWith("[") || part === "[") return (character) => character === part;
-  const isNegated = part[1] === "!";
-  const members = part.slice(isNegated ? 2 : 1, -1).matchAll(/(.)(?:-(.))?/gsu);
-  const ranges = Array.from(members, ([, low, high = low]) => [low.codePointAt(0), high.codePointAt(0)]);
-  return (character) => ranges.some(([low, high]) => low <= character.codePointAt(0) && character.codePointAt(0) <= high) !== isNegated;
+// The syntax of callfs/patterns.py. Only the server refuses an invalid pattern.
+const TOKEN = /\[(?:[!^]|(?![!^]))(?:\]|(?!\]))(?:\[:\w*:\]|\\.|(?!\[:\w*:\])[^\]/\\])*\]|\\.|[^\][*?\\{},]+|./gsu;
+const MEMBER = /\[:(\w*):\]|\\?(.)(?:-\\?(.))?/gsu;
+const MAX_ALTERNATIVES = 100;
+const CLASSES = new Map(Object.entries({
+  alnum: "0-9a-z", alpha: "a-z", blank: " \t", cntrl: "\0-\x1f\x7f", digit: "0-9", graph: "!-~", lower: "a-z",
+  print: " -~", punct: "!-/:-@[-`{-~", space: "\t-\r ", upper: "a-z", xdigit: "0-9a-f",
+}));
+
+/** Return the patterns that the braces of a pattern stand for. */
+function alternatives(pattern) {
+  const levels = [{ finished: [], current: [""] }];
+  for (const token of pattern.match(TOKEN)) {
+    if (token === "{") {
+      levels.push({ finished: [], current: [""] });
+    } else if (token === "," && levels.length > 1) {
+      const { finished, current } = levels.pop();
+      levels.push({ finished: [...finished, ...current], current: [""] });
+    } else {
+      let endings = [token];
+      if (token === "}" && levels.length > 1) {
+        const { finished, current } = levels.pop();
+        endings = finished.length ? [...finished, ...current] : current.map((each) => `{${each}}`);
+      }
+      const level = levels.at(-1);
+      level.current = level.current.flatMap((start) => endings.map((end) => start + end));
+      if (level.current.length > MAX_ALTERNATIVES) return [];
+    }
+  }
+  return levels.length > 1 ? [] : levels[0].current;
+}
+
+/** Return the first and the last character of each range in the members of a set. */
+function rangesOf(members, fold) {
+  return [...members.matchAll(MEMBER)].flatMap(([, name, low, high]) => {
+    if (!low) return rangesOf(CLASSES.get(name) ?? "", fold);
+    if (!high) return Array.from(fold(low), (each) => [each, each]);
+    return [[[...fold(low)].at(-1) ?? low, [...fold(high)][0] ?? high]];
+  });
+}
+
+/** Return a predicate for each character that a token matches, or null for a star. */
+function characterTests(token, fold) {
+  if (token === "*") return [null];
+  if (token === "?") return [() => true];
+  if (!token.startsWith("[") || token === "[") {
+    return Array.from(fold(token.replace(/^\\(?=.)/su, "")), (each) => (character) => character === each);
+  }
+  const isNegated = "!^".includes(token[1]);
+  const ranges = rangesOf(token.slice(isNegated ? 2 : 1, -1), fold).map((ends) => ends.map((each) => each.codePointAt(0)));
+  return [(character) => ranges.some(([low, high]) => low <= character.codePointAt(0) && character.codePointAt(0) <= high) !== isNegated];
 }
 
 /** Return a predicate on a name. A regular expression would take exponential time for a pattern with many stars. */
 function patternMatcher(pattern, fold) {
-  const parts = fold(pattern).match(/\[(?:!|(?!!)).[^\]]*\]|./gsu);
-  const tests = parts.map((part) => (part === "*" ? null : characterTest(part)));
+  const tests = (pattern.match(TOKEN) ?? []).flatMap((token) => characterTests(token, fold));
   return (name) => {
     const characters = [...fold(name)];
     let next = 0;
@@ -68,7 +110,8 @@ export function pathMatcher(text) {
   if (isPattern(text)) {
     // Folding turns ß into two characters and changes sets. Ignoring accents must not lose those matches.
     const folds = /[?[]/.test(text) ? [withoutAccents, withoutCase] : [withoutAccents];
-    const matchers = folds.map((fold) => patternMatcher(text.trim(), fold));
+    const patterns = alternatives(text.trim().normalize("NFC"));
+    const matchers = folds.flatMap((fold) => patterns.map((pattern) => patternMatcher(pattern, fold)));
     return (name) => matchers.some((matches) => matches(name));
   }
   const terms = termsIn(text);

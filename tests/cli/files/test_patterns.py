@@ -1,0 +1,177 @@
+"""The syntax of patterns, and the commands that take them."""
+
+import json
+import re
+
+import pytest
+
+from callfs.cli.files import excludes
+from callfs.cli.files.excludes import ExcludeOptions, Excludes, given_patterns
+from callfs.cli.files.failures import UsageFailure
+from callfs.patterns import compile_pattern
+from tests.cli.files.conftest import create
+from tests.cli.files.test_commands import contents
+
+
+@pytest.mark.parametrize(
+    ("pattern", "excluded", "included"),
+    [
+        (r"Trip \[2024\]", ["Trip [2024]"], ["Trip 2"]),
+        ("IMG_[[:digit:]]*", ["d/IMG_1.jpg"], ["IMG_a.jpg"]),
+        ("[![:upper:]_]", ["a"], ["A", "_"]),
+        ("[]a]", ["]", "a"], ["b"]),
+        ("*.{raw,cr{2,3}}", ["a.raw", "d/a.cr3"], ["a.cr", "a.raw.jpg"]),
+        ("{/top,cache/}", ["top", "d/cache/"], ["d/top", "cache"]),
+        ("a{,.bak}", ["a", "a.bak"], ["a."]),
+        ("{1234-ABCD}", ["{1234-ABCD}"], ["1234-ABCD"]),
+        (r"\{Root\}", ["{Root}"], ["Root"]),
+        ("[{]Root[}]", ["{Root}"], ["Root"]),
+        ("Trip [2024]", ["Trip [2024]", "Trip 2"], ["Trip 2024"]),
+        ("$RECYCLE.BIN", ["$RECYCLE.BIN/"], ["RECYCLE.BIN/"]),
+        (r"\$RECYCLE.BIN", ["$RECYCLE.BIN/"], ["RECYCLE.BIN/"]),
+        ("/a**z", ["az", "a/b/z"], ["b/az"]),
+        ("/*a**/b", ["aab", "ca/d/b"], ["c/ab"]),
+        ("*(1).jpg", ["a (1).jpg"], ["1.jpg"]),
+        (r"\!old\ ", ["!old "], ["!old"]),
+        ("Icon[\r]", ["Icon\r"], ["Icon", "Icons"]),
+    ],
+)
+def test_supported_forms(pattern, excluded, included):
+    rules = Excludes(given_patterns([pattern], []))
+    assert [path for path in excluded + included if rules.matches(path.rstrip("/"), path.endswith("/"))] == excluded
+
+
+REFUSED = {
+    "*.raw\r": "carriage return",
+    "*.raw ": "space",
+    "*.{raw, cr2}": "space",
+    "*.{raw,cr2": "not closed",
+    "IMG_[0-9": "not closed",
+    "[a/b]": "not closed",
+    "[:digit:]*": "two pairs",
+    "[[:number:]]": "not a class",
+    "[[:digit]]": "not supported",
+    "[[=e=]]": "not supported",
+    "[z-a]": "reversed",
+    "IMG_{1..9}": "sequences",
+    "*.{{jpe?g}}": "regular expressions",
+    "*.@(raw|cr2)": "extended globs",
+    "!(keep)": "extended globs",
+    r"photos\raw": "separate names with /",
+    r".*\.raw$": "backslash",
+    "raw\\": "backslash",
+    "!keep": "include",
+    "- *.raw": "include",
+    "'*.raw'": "quotes",
+    "../raw": "below SOURCE",
+    "C:/Program Files/Git/raw": "below SOURCE",  # Git Bash makes this of /raw
+    "~/raw": "below SOURCE",
+    "/": "matches nothing",
+    "{a,}": "matches nothing",
+    "{a,b}" * 7: "more than 100",
+}
+
+
+@pytest.mark.parametrize("pattern", REFUSED)
+def test_refused_forms(pattern):
+    with pytest.raises(UsageFailure, match=re.escape(REFUSED[pattern])):
+        given_patterns([pattern], [])
+
+
+def test_a_windows_separator_is_no_escape(monkeypatch):
+    monkeypatch.setattr(excludes, "WINDOWS", True)
+    with pytest.raises(UsageFailure, match="separate names with /"):
+        given_patterns([r"raw\*"], [])
+
+
+@pytest.mark.parametrize(
+    ("pattern", "name", "is_noted"),
+    [
+        ("{a,b}", "{a,b}", False),
+        ("[[:digit:]]", "d]", False),
+        (r"\[ab]", "\\a", False),
+        ("[!]", "!", True),
+        (r"a\b*", r"a\bc", True),
+        ("Icon\r", "Icon\r", True),
+        ("*[", "a[", True),
+        ("!old ", "!old ", True),
+    ],
+)
+def test_a_saved_pattern_still_excludes_its_literal_matches(pattern, name, is_noted):
+    notes = []
+    assert Excludes(ExcludeOptions().applied_to([pattern], notes.append)).matches(name, False)
+    assert ["--drop-exclude" in note for note in notes] == [True] * is_noted
+
+
+def test_many_stars_take_no_exponential_time():
+    assert not compile_pattern("*a" * 100 + "*b").match("a" * 255)
+    assert not Excludes(["*a" * 100 + "*b"]).matches("a" * 255, False)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
+@pytest.mark.parametrize("newline", ["\n", "\r\n", "\r"])
+def test_files_as_editors_save_them(tmp_path, encoding, newline):
+    lines = ["*.raw \t", "", "# photos", "#-----", "  Köln/\u00a0", r"\#recycle", "Track #1", "a\\ "]
+    (tmp_path / "list").write_text("\n".join(lines), encoding, newline=newline)
+    expected = ("x", "*.raw", "Köln/", r"\#recycle", "Track #1", "a\\ ")
+    assert given_patterns(["x"], [str(tmp_path / "list")]) == expected
+
+
+@pytest.mark.parametrize(
+    ("content", "message"),
+    [
+        ("*.raw".encode("utf-16"), "save it as UTF-8"),
+        ("*.raw".encode("utf-16-le"), "line 1: .* control character"),
+        ("Köln".encode("cp1252"), "save it as UTF-8"),
+        (b"", "is empty"),
+        (b"a\n#recycle", "line 2: .* comment or a pattern"),
+        (b"*.raw  # photos", "line 1: .* comment or a pattern"),
+        (b"*\n\n!keep", "line 3: .* include"),
+    ],
+)
+def test_ambiguous_files(tmp_path, content, message):
+    (tmp_path / "list").write_bytes(content)
+    with pytest.raises(UsageFailure, match=message):
+        given_patterns([], [str(tmp_path / "list")])
+
+
+NAMES = ("Trip [2024]/a.jpg", "IMG_1.jpg", "b.cr2", "id.key")
+
+
+@pytest.fixture
+def options(folder):
+    (folder / "list").write_bytes(b"\xef\xbb\xbfTrip \\[2024\\]\r\nIMG_[[:digit:]]*\r\n*.{raw,cr2}\r\n")
+    return ("--exclude-from", "list", "--exclude", "*.{key,pem}")
+
+
+def test_sync_deletes_no_excluded_entry(run, files, folder, home, options):
+    files.write(f"{home}/plain", b"plain")
+    create(folder / "t", *NAMES, "stale")
+    for wrong in (("--exclude", "*.cr2\r"), ("--exclude-from", "missing")):
+        before = contents(folder / "t")
+        ran = run("sync", "--delete", *wrong, f":{home}", "t", status=2)
+        assert (wrong[0] in ran.stderr, contents(folder / "t")) == (True, before)
+    assert "1 deleted" in run("sync", "--delete", *options, f":{home}", "t").stdout
+    assert {*NAMES, "plain"} <= contents(folder / "t").keys()
+
+
+@pytest.mark.parametrize("command", [("put",), ("sync",), ("sync", "--two-way")])
+def test_no_excluded_entry_is_uploaded(run, files, folder, home, options, command):
+    create(folder / "t", *NAMES, "plain")
+    run(*command, "--exclude", "*.{key,pem", "t", f":{home}/t", status=2)
+    assert not files.exists(f"{home}/t")
+    run(*command, *options, "t", f":{home}/t")
+    if "--two-way" in command:
+        run(*command, "t", f":{home}/t")
+    assert [each.name for each in files.list(f"{home}/t")] == ["plain"]
+
+
+def test_get_find_and_watch(run, files, folder, home, options):
+    for name in (*NAMES, "plain"):
+        files.write(f"{home}/{name}", b"")
+    run("get", *options, home, "t")
+    assert list(contents(folder / "t")) == ["plain"]
+    found = run("find", home, "--json", "--name", "{*.{cr2,KEY},trip \\[*}").stdout.splitlines()
+    assert {json.loads(line)["name"] for line in found} == {"b.cr2", "id.key", "Trip [2024]"}
+    assert "not closed" in run("find", home, "--name", "*.{cr2", status=1).stderr
+    assert "not a pattern" in run("watch", f"{home}/*.pdf", status=2).stderr
