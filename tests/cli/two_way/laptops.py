@@ -117,7 +117,9 @@ class Laptop:
         return found
 
     def trash(self):
-        return sorted(path.read_text() for path in (self / ".callfs-sync/trash").rglob("*") if path.is_file())
+        return sorted(
+            path.read_text(newline="") for path in (self / ".callfs-sync/trash").rglob("*") if path.is_file()
+        )
 
     def run(self, *arguments, status=0):
         if self.wrapper:

@@ -164,11 +164,11 @@ def test_editing_two_equal_files_on_two_laptops_is_no_conflict(laptop, new_lapto
 
 
 def test_litter_is_not_synced_and_goes_with_its_directory(laptop, remote):
-    litter = [".DS_Store", "._file", "Thumbs.db", "Desktop.ini", ".directory"]
+    litter = [".DS_Store", "._file", "Thumbs.db", "Desktop.ini", ".directory", "Icon\r"]
     volume = [".Trash-1000/files/old", ".Spotlight-V100/store", "$RECYCLE.BIN/old"]
     directories = ["there/1", "there/2", "there/3"]  # with enough litter for a mass change, if it counted
     names = [f"{directory}/{name}" for directory in directories for name in litter]
-    laptop.create("here/file", "moved/file", "moved/.DS_Store", *names, *volume)
+    laptop.create("here/file", "moved/file", "moved/.DS_Store", "moved/Icon\r", *names, *volume)
     laptop.sync()
     assert remote.names() == {"here", "here/file", "moved", "moved/file", "there", *directories}
     remote.create("here/.DS_Store", "there/1/Thumbs.db", "moved/Thumbs.db")  # as version 0.6.0 would

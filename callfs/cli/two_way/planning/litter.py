@@ -8,7 +8,7 @@ import re
 
 _LITTER = re.compile(
     r"""
-    \.DS_Store | \._.+                         # the Finder, and its AppleDouble files
+    \.DS_Store | \._.+ | Icon\r                # the Finder, its AppleDouble files and a directory's own icon
     | (?i: desktop\.ini | (eh)?thumbs\.db )    # Windows Explorer
     | \.directory                              # KDE's Dolphin
     """,
