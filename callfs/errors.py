@@ -259,6 +259,9 @@ class RetryableError(CallFSError):
     :param retry_after_seconds: the delay for the ``Retry-After`` header, where it is rounded up to whole seconds.
     """
 
+    is_lasting = False
+    """Whether the cause stays until an operator acts. Clients are then not asked to retry."""
+
     def __init__(self, message: str, retry_after_seconds: float = 1.0, **details: Any) -> None:
         super().__init__(message, **details)
         self.retry_after_seconds = retry_after_seconds

@@ -705,6 +705,9 @@ class BeingVerified(PeerUnavailable):
 class BlobArchived(PeerUnavailable):
     """The bucket has moved a blob to a storage class that cannot be read. The blob is neither lost nor damaged."""
 
+    is_lasting = True
+
     def __init__(self, storage_class: str) -> None:
-        super().__init__(f"the content is archived in the S3 storage class {storage_class} until it is restored")
+        message = f"the content is archived in the S3 storage class {storage_class} until it is restored"
+        super().__init__(message, s3_code="InvalidObjectState")
         self.storage_class = storage_class

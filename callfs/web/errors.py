@@ -83,7 +83,7 @@ def error_response(error: CallFSError) -> Response:
         headers["Allow"] = ", ".join(error.allowed)
     if isinstance(error, RangeNotSatisfiable):
         headers["Content-Range"] = f"bytes */{error.size}"
-    if isinstance(error, RetryableError):
+    if isinstance(error, RetryableError) and not error.is_lasting:
         headers["Retry-After"] = str(max(1, math.ceil(error.retry_after_seconds)))
     body = {"code": error.code, "message": error.message, **error.details}
     body.pop(S3_CODE, None)

@@ -149,7 +149,11 @@ class StripeReader:
             self._access.on_lost()
             return ContentLost("the file's content is lost: too many shards are missing or damaged")
         causes = dict.fromkeys(f"; {each.archived.message}" for each in self._sources if each.archived)
-        return InsufficientShards(f"too few of the file's shards are currently readable{''.join(causes)}")
+        error = InsufficientShards(f"too few of the file's shards are currently readable{''.join(causes)}")
+        archived = [each.archived for each in self._sources if each.archived and each.health not in lost]
+        if sum(each.health not in lost for each in self._sources) - len(archived) < self._placement.data_shards:
+            error.is_lasting, error.details = True, archived[0].details
+        return error
 
 
 @implementer(ILazyReader, ISuspendableReader)

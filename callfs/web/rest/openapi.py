@@ -38,7 +38,7 @@ _MEANINGS = {
     423: "The resource is temporarily locked, or a resumable upload needs a new token.",
     429: "There were too many requests.",
     460: "The body does not match Upload-Checksum and was discarded.",
-    503: "Nothing was changed. Retry later, unless the file's content is lost.",
+    503: "Nothing was changed. Retry later, unless the file's content is lost or archived.",
     504: "The change may or may not have been applied; check before retrying.",
     507: "There is not enough free space or quota. Nothing was stored.",
 }

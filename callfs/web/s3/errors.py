@@ -6,7 +6,8 @@ from collections.abc import Mapping
 from callfs.errors import S3_CODE, CallFSError, RetryableError
 
 _CODES_BY_STATUS = {
-    403: "AccessDenied AccessForbidden InvalidAccessKeyId QuotaExceeded RequestTimeTooSkewed SignatureDoesNotMatch",
+    403: """AccessDenied AccessForbidden InvalidAccessKeyId InvalidObjectState QuotaExceeded RequestTimeTooSkewed
+        SignatureDoesNotMatch""",
     404: """NoSuchBucket NoSuchBucketPolicy NoSuchCORSConfiguration NoSuchKey NoSuchLifecycleConfiguration
         NoSuchObjectLockConfiguration NoSuchPublicAccessBlockConfiguration NoSuchTagSet NoSuchUpload NoSuchVersion
         NoSuchWebsiteConfiguration ObjectLockConfigurationNotFoundError OwnershipControlsNotFoundError
@@ -92,7 +93,7 @@ def to_s3_error(error: CallFSError) -> S3Error:
     if isinstance(error, S3Error):
         return error
     headers = None
-    if isinstance(error, RetryableError):
+    if isinstance(error, RetryableError) and not error.is_lasting:
         headers = {"Retry-After": str(max(1, math.ceil(error.retry_after_seconds)))}
     return S3Error(error.details.get(S3_CODE) or _S3_CODES.get(error.code, "InternalError"), error.message, headers)
 

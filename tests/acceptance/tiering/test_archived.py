@@ -3,9 +3,13 @@
 import os
 
 import pytest
+from botocore.exceptions import ClientError
 
+from callfs.client import Client, Unavailable
+from callfs.client.retries import on_retry
 from tests.support.advice import follows_advice
 from tests.support.s3 import shared_server
+from tests.support.s3_api import s3_client, s3_settings
 from tests.support.tiering import bucket_settings, findings, objects, run, wait_for, wait_for_end
 
 pytestmark = [pytest.mark.moto, pytest.mark.timeout(180)]
@@ -23,6 +27,28 @@ def restore(keys):
     for key in keys:
         s3.client().restore_object(Bucket=s3.bucket, Key=key, RestoreRequest={"Days": 1})
     set_class(keys, "STANDARD")
+
+
+@pytest.mark.parametrize("is_coded", [False, True])
+def test_a_read_fails_at_once(start_daemon, is_coded):
+    erasure = {"erasure": {"enabled": True, "shard_backend": "s3"}} if is_coded else {}
+    node = start_daemon(s3_settings(bucket_settings(default_backend="s3") | erasure))
+    s3 = s3_client(node)
+    s3.create_bucket(Bucket="cold")
+    headers = {"X-CallFS-Erasure": "true"} if is_coded else {}
+    assert node.client("alice").request("PUT", "/v1/files/cold/f", os.urandom(2_000_000), headers).status == 201
+    assert (len(objects(node)) > 1) == is_coded
+    set_class(objects(node), "GLACIER")
+
+    with (
+        Client(node.origin, node.keys["alice"]) as client,
+        on_retry.set(lambda error: pytest.fail(f"retried after: {error}")),
+        pytest.raises(Unavailable, match="archived"),
+    ):
+        client.read("/cold/f")
+    with pytest.raises(ClientError, match="InvalidObjectState") as refusal:
+        s3.get_object(Bucket="cold", Key="f")
+    assert refusal.value.response["ResponseMetadata"]["HTTPStatusCode"] == 403
 
 
 @follows_advice("callfs.jobs.bucket.archived", "copy each onto itself")
