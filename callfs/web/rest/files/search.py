@@ -34,7 +34,7 @@ _QUERY = _filter(
     "Case, accents and order are ignored.",
 )
 _WORDS = _filter("words", "Words that the name must all contain. Case, accents and order are ignored.")
-_NAME = _filter("name", "A pattern for the whole name, with *, ?, [...] and {a,b}. Case is ignored.")
+_NAME = _filter("name", "A pattern for the whole name, with {a,b}, [...], * and ?. Case is ignored.")
 _IGNORE_ACCENTS = _filter("ignore_accents", "Whether name also ignores accents.", bool)
 _TYPE = _filter("type", "The type of the entries.", Literal["file", "directory"])
 _MIN_SIZE = _filter("min_size", "Only files of at least this many bytes.", _Size)
