@@ -14,6 +14,7 @@ import pytest
 ROOT = Path(__file__).resolve().parents[1]
 OWN_PACKAGES = ("benchmarks", "callfs", "etc", "tests")
 INSTALLED_LATER = {
+    *("duckdb", "polars"),
     *("dask", "django", "libcloud", "minio", "moto", "numpy", "oidc_provider_mock", "pandas", "pyarrow"),
     *("storages", "upath"),
 }

@@ -20,6 +20,8 @@ MAX_MEMORY_BYTES = 8 * 1024 * 1024
 class Reader(AbstractBufferedFile):  # type: ignore[misc]
     """A :class:`~callfs.client.Download` with fsspec's interface. By default it adds no cache to the download's."""
 
+    loc: int
+
     def __init__(self, fs: Any, path: str, download: Download, cache_type: str = "none", **options: Any) -> None:
         self._download = download
         # There are two locks, because a cache can wait for a range that a thread of its own fetches.
