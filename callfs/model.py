@@ -354,6 +354,7 @@ class Preconditions(msgspec.Struct, omit_defaults=True, frozen=True):
     :param delivery: the stamp of an entry whose upload the change continues. While it is current, ``append``
         suffices; see :mod:`callfs.fs.deliveries`.
     :param if_readable: whether the principal must be able to read the entry that is removed or moved.
+    :param if_unchanged_since: a timestamp. The ctime of an existing entry must not be later.
     """
 
     if_match: tuple[str, ...] | None = None
@@ -366,6 +367,7 @@ class Preconditions(msgspec.Struct, omit_defaults=True, frozen=True):
     if_modified_at: int | None = None
     delivery: str | None = None
     if_readable: bool = False
+    if_unchanged_since: int | None = None
 
 
 NO_PRECONDITIONS = Preconditions()

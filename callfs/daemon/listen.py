@@ -4,6 +4,7 @@ import errno
 from typing import Any
 from urllib.parse import urlsplit
 
+from twisted.internet import tcp
 from twisted.internet.endpoints import serverFromString
 from twisted.internet.error import CannotListenError
 from twisted.internet.interfaces import IListeningPort, IProtocolFactory
@@ -16,6 +17,7 @@ from callfs.daemon.process import dual_stack, node_budget, remove_stale_socket
 from callfs.daemon.process_model import ProcessModel
 from callfs.daemon.tls.server_tls import ServerTLS
 from callfs.errors import StartupError
+from callfs.runtime.arrivals import record_arrivals
 from callfs.web.server.site import CallFSSite
 
 _HTTP3_KEY = "server.quic_listen_addr"
@@ -41,6 +43,8 @@ async def listen(reactor: Any, factory: IProtocolFactory, address: str, key: str
     except Exception as error:
         # Twisted and its plug-ins parse the endpoint string only now, and raise many different exception types.
         raise StartupError(f"cannot listen on {address}: {type(error).__name__}: {error}. Correct {key}") from error
+    if isinstance(port, tcp.Port):
+        record_arrivals(port.socket)
     return port
 
 

@@ -57,6 +57,7 @@ class FileContext(StorageContext):
     :param has_inline_space: a function that returns whether the metadata store's disk has space for inline content.
     :param free_inline_space: a function that purges history to make such space, and returns whether it has.
     :param free_allowance: the same for the history that a quota allows.
+    :param session_began_at: replaces :meth:`began_at` in a session, whose requests have no requester.
     """
 
     locks: ILockService
@@ -68,6 +69,14 @@ class FileContext(StorageContext):
     usage: UsageReader = field(default_factory=UsageReader)
     free_inline_space: Callable[[], Awaitable[bool]] | None = None
     free_allowance: Callable[[Shortfall], Awaitable[bool]] | None = None
+    session_began_at: Callable[[], int] | None = None
+
+    def began_at(self) -> int | None:
+        """Return when the request that has started this work began, or ``None`` if no request has."""
+        if self.session_began_at is not None:
+            return self.session_began_at()
+        origin = requesters.origin()
+        return None if origin is None else origin.began_at(self.now)
 
     def parent_ids(self, path: str) -> tuple[str, ...]:
         """Return enough new inode IDs for all ancestors of ``path``."""

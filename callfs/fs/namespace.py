@@ -77,6 +77,7 @@ async def _create(
         written = await context.metadata.apply(
             CreateDirectory(
                 at=context.now(),
+                began_at=context.began_at(),
                 principal=principal,
                 path=path,
                 inode_id=inode_id or context.new_inode_id(),
@@ -114,6 +115,7 @@ async def remove(
     def command(at: int) -> Remove:
         return Remove(
             at=at,
+            began_at=context.began_at(),
             principal=principal,
             path=path,
             garbage_not_before_at=context.garbage_not_before(at),
@@ -157,6 +159,7 @@ async def restore(
     def command(at: int) -> Restore:
         return Restore(
             at=at,
+            began_at=context.began_at(),
             principal=principal,
             item=item_path(item.hidden_path),
             path=item.path,
@@ -312,6 +315,7 @@ def _move_command(context: FileContext, principal: Principal, request: MoveReque
         readers, save_began = readers or Intent.KEEP, request.opened_at or at
     return Move(
         at=at,
+        began_at=context.began_at(),
         principal=principal,
         source=request.source,
         destination=request.destination,

@@ -42,11 +42,13 @@ class Command[R](msgspec.Struct, frozen=True, kw_only=True, tag_field="command",
     The base class of all commands. ``R`` is the type of the command's result.
 
     :param at: the timestamp of the change, set by the command's creator.
+    :param began_at: see :class:`callfs.metadata.feed.Change`.
     :cvar needs_space: whether the command adds data. A Raft cluster accepts all others on a full disk, because they
         free space or help to free it.
     """
 
     at: int
+    began_at: int | None = None
 
     needs_space: ClassVar[bool] = False
 

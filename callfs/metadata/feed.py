@@ -56,7 +56,7 @@ class EntryState(msgspec.Struct, frozen=True, array_like=True):
     writer: str | None = None
 
 
-class Change(msgspec.Struct, frozen=True, array_like=True):
+class Change(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """
     An entry of the change feed.
 
@@ -65,6 +65,8 @@ class Change(msgspec.Struct, frozen=True, array_like=True):
     :param content_id: a file's last content ID, or ``None`` for a directory.
     :param before: the previous state, or ``None`` for ``CREATE`` and ``RESCAN``.
     :param after: the new state, or ``None`` for ``DELETE``.
+    :param began_at: when the request for the change began, if a client made one. It orders the writes of clients
+        that have left; see :mod:`callfs.fs.write.ordering`.
     """
 
     kind: ChangeKind
@@ -74,6 +76,7 @@ class Change(msgspec.Struct, frozen=True, array_like=True):
     content_id: str | None
     before: EntryState | None
     after: EntryState | None
+    began_at: int | None = None
 
     @property
     def is_directory(self) -> bool:

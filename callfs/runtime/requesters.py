@@ -10,7 +10,7 @@ A close therefore drops a request only if that has waited for over :data:`PATIEN
 """
 
 import math
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from typing import Any, Literal, NamedTuple, Protocol
 
@@ -89,6 +89,7 @@ class Requester:
     """
     The waits of one request.
 
+    :ivar began_seconds: when the request reached this machine.
     :ivar has_waited: whether the request has waited in any queue.
     :ivar is_answered: whether its response has begun. Work that continues after that is never dropped.
     :ivar is_proxied: whether a proxy forwards it. A proxy that streams a body can miss a close that follows it.
@@ -103,6 +104,7 @@ class Requester:
     """The running waits with their start times, oldest first."""
     _check: IDelayedCall | None = None
     _is_dropped = False
+    _began_at: int | None = None
 
     def __init__(self, clock: IReactorTime, caller: Caller) -> None:
         self.clock = clock
@@ -113,6 +115,12 @@ class Requester:
     def enter(self) -> None:
         """Make this the requester for the rest of this coroutine, and for everything that it starts."""
         _current.set(self)
+
+    def began_at(self, now: Callable[[], int]) -> int:
+        """Return :attr:`began_seconds` as a timestamp, which is the same for all changes of the request."""
+        if self._began_at is None:
+            self._began_at = now() - round((self.clock.seconds() - self.began_seconds) * 1_000_000)
+        return self._began_at
 
     def end(self) -> None:
         """Record that the request has ended. Unless it was answered, its client has left."""
@@ -216,6 +224,7 @@ async def outliving[T](work: Awaitable[T]) -> T:
         return await work
     own = Requester(requester.clock, requester.caller)
     own.has_waited, own._waited_seconds = requester.has_waited, requester._waited_seconds
+    own.began_seconds, own._began_at = requester.began_seconds, requester._began_at
     own.enter()
     is_cancelled = False
     try:

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import select
 import signal
 import sqlite3
 import sys
@@ -99,6 +100,58 @@ def test_a_load_comes_and_goes(start):
     assert len(events(node, "worker_retired")) == len(events(node, "worker_started"))
     assert node.terminate() == 0
     assert [event for event in node.events() if event["level"] in ("error", "critical")] == []
+
+
+@pytest.mark.parametrize("secure", [False, True])
+def test_a_load_closes_no_connection(start, secure):
+    """These clients ignore ``Connection: close``. Without TLS they get none, and still reach the workers."""
+    node = start(SOON_BUSY, secure=secure)
+    client, closes = node.client(), []
+
+    def work(path):
+        def write(ending):
+            with client.connect() as wire:
+                while not ending.is_set():
+                    wire.send_request("PUT", path, {**client.authorization(), "Content-Length": "1"})
+                    wire.send(b"x")
+                    answer = wire.read_answer()
+                    assert answer.status in (200, 201)
+                    closes.append(answer.closes)
+
+        return write
+
+    with Alongside(work(f"/v1/files/{number}") for number in range(4)):
+        wait_for_gauge(node, WORKERS, 2)
+        if secure:
+            eventually(lambda: sum(closes) > 20, what="requests after a close was asked for")
+        else:
+            eventually(lambda: not has_client(node, node.pid), what="no client in the main process")
+            assert all(has_client(node, pid) for pid in workers(node))
+    assert any(closes) == secure
+    wait_for_connections(node, 0)
+    assert node.terminate() == 0
+    assert [event for event in node.events() if event["level"] in ("error", "critical")] == []
+
+
+def test_writes_that_a_worker_reads_late_keep_their_order(start):
+    node = start(NEVER_BUSY, settings={"server": {"workers": 2}})
+    client = node.client()
+    for number, stopped in enumerate(workers(node)):
+        path, wires = f"/v1/files/{number}", [client.connect(), client.connect()]
+        eventually(lambda: all(has_client(node, pid) for pid in workers(node)), what="clients in both workers")
+        os.kill(stopped, signal.SIGSTOP)
+        for content, wire in zip((b"1", b"2"), wires, strict=True):
+            wire.send_request("PUT", path, {**client.authorization(), "Content-Length": "1"})
+            wire.send(content)
+            wire.half_close()
+        assert select.select([wire.socket for wire in wires], [], [], 30)[0]
+        os.kill(stopped, signal.SIGCONT)
+        with wires[0], wires[1]:
+            assert wires[0].read_answer().status in (200, 201, 503)
+            assert wires[1].read_answer().status in (200, 201)
+        with contextlib.closing(node.client()) as reader:
+            assert reader.content(f"/{number}") == b"2"
+        wait_for_connections(node, 0)
 
 
 def has_client(node, pid):

@@ -5,6 +5,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from callfs.errors import MetadataUnavailable, PreconditionFailed, ServerBusy
 from callfs.fs.buckets.multipart import MultipartUploads
 from callfs.fs.types import MoveRequest
+from callfs.fs.write import ordering
 from callfs.metadata.buckets.multipart import UploadState
 from callfs.metadata.commands import SetDirectory
 from callfs.metadata.history.policy import HistoryPolicy
@@ -202,6 +203,75 @@ class TestWritesWithoutClient(EngineCase):
         await finish_first()
         await finish_second()
         assert await self.content("/f") == b"second"
+
+    async def test_it_replaces_an_earlier_upload_that_was_stored_after_it_began(self):
+        for data in (b"first", LARGE):
+            gate = Deferred()
+
+            async def late(data=data, gate=gate):
+                await gate
+                await self.put("/f", data)
+
+            first = Visit(self.clock, late)
+            await self.advance(0.01)
+            second, finish = await self.begin(b"second")
+            second.close()
+            gate.callback(None)
+            await first.done
+            await finish()
+            assert await self.content("/f") == b"second"
+
+    async def test_it_follows_a_removal_that_began_earlier(self):
+        session = self.filesystem.session(ALICE)
+        for remove in (
+            lambda: session.remove("/f", False, False, NO_PRECONDITIONS),
+            lambda: session.move(MoveRequest(source="/f", destination="/moved")),
+        ):
+            await self.put("/f", b"old")
+            _, finish_removal = await self.begin(b"", write=self.after_body(remove))
+            visit, finish = await self.begin(LARGE)
+            visit.close()
+            await finish_removal()
+            await finish()
+            assert await self.content("/f") == LARGE
+
+    def after_body(self, work):
+        async def run(_path, body):
+            async for _ in body:
+                await work()
+
+        return run
+
+    async def test_a_client_can_leave_and_write_again_while_its_command_is_on_the_way(self):
+        self.filesystem = self.make_filesystem(settings=EngineSettings(instance_id=NODE, has_one_writer=True))
+        for has_left, expected in ((True, b"later"), (False, LARGE)):
+            visit, finish = await self.begin(LARGE, path := f"/{has_left}")
+            self.store.steps.hold("PutFile")
+            arrival, done = self.store.steps.arrival("PutFile"), finish()
+            await arrival
+            visit.is_closed = has_left
+            await self.advance(0.01)
+            await self.create(path, b"later")
+            self.store.steps.release("PutFile")
+            await (self.refused(ServerBusy, done) if has_left else done)
+            assert await self.content(path) == expected
+
+    async def test_a_later_upload_counts_after_the_feed_has_lost_it(self):
+        self.patch(ordering, "_MAX_ENTRIES", 0)
+        visit, finish = await self.begin(LARGE)
+        visit.close()
+        await self.put("/f", b"later")
+        await self.refused(ServerBusy, finish())
+
+    async def test_behind_a_proxy_only_a_later_request_takes_precedence(self):
+        writes = [await self.begin(data) for data in (b"first", b"second", b"third")]
+        for visit, _ in writes:
+            visit.requester.is_proxied = True
+            visit.requester.note_long_wait()
+        await writes[0][1]()
+        await writes[2][1]()
+        await self.refused(ServerBusy, writes[1][1]())
+        assert await self.content("/f") == b"third"
 
     async def test_it_keeps_its_own_conditions(self):
         etag = (await self.put("/f")).inode.etag

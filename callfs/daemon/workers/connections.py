@@ -109,10 +109,16 @@ class HandoffConnection(Protocol):
         """Whether this process serves the connection, and knows that it uses HTTP/1."""
         return http1_channel(self._local_protocol) is not None
 
-    def ask_to_reconnect(self) -> None:
-        """If :attr:`is_http1`, ask the client to reconnect after its next response."""
+    def ask_to_move(self, hand_over: Callable[[HandoffConnection, Any], bool]) -> None:
+        """If :attr:`is_http1`, offer the connection to ``hand_over`` between two requests."""
+
+        def take(transport: Any) -> bool:
+            if is_taken := hand_over(self, transport):
+                self._local_protocol = None
+            return is_taken
+
         if (channel := http1_channel(self._local_protocol)) is not None:
-            channel.ask_to_reconnect()
+            channel.ask_to_move(take)
 
     def ended(self) -> None:
         """Report that the connection has ended."""

@@ -1,13 +1,13 @@
 """
 Starts workers when they are needed and retires them after a rest (``server.workers: auto``).
 
-A connection cannot be passed on once a process has read from it, so its place is chosen when it is accepted:
+Few connections can be passed on once a process has read from them, so the place is chosen when they are accepted:
 
 =========  =========================================================================================================
 Protocol   Place
 =========  =========================================================================================================
-HTTP/1     The main process, up to a limit and while the load is low. If the load rises, the next response has
-           ``Connection: close``, and the client's new connection goes to a worker.
+HTTP/1     The main process, up to a limit and while the load is low. If the load rises, it moves to a worker
+           between two requests. With TLS it cannot, so its client is asked to reconnect, but may stay.
 HTTP/2     The same, but the main process keeps only two, and never asks them to move: h2load and httpx fail their
            requests after a GOAWAY.
 SFTP       A worker, because a session cannot move and may become busy at any time.
@@ -276,12 +276,17 @@ class OnDemand:
         self._has_new_connection = False
 
     def _move_local_connections(self) -> None:
-        """Start workers for the main process's connections, and then ask their clients to reconnect."""
+        """Start workers for the main process's connections, and then move them there."""
         movable = [each for each in self._local if each.is_http1]
         self._start_workers(len(movable) - len(self._workers))
         if self._workers and not self._starting:
             for connection in movable:
-                connection.ask_to_reconnect()
+                connection.ask_to_move(self._move)
+
+    def _move(self, connection: HandoffConnection, transport: Any) -> bool:
+        if is_moved := not self._is_stopped and self._balancer.hand_over(connection, transport):
+            del self._local[connection]
+        return is_moved
 
     def _take_sample(self) -> load.Sample:
         """Return the activity since the previous call."""

@@ -53,6 +53,7 @@ class _ForwardedRequest(msgspec.Struct, frozen=True):
     A request that is forwarded to a route of a resource.
 
     :param number: identifies the request in both processes.
+    :param began_seconds: see :class:`callfs.runtime.requesters.Requester`. The processes share their clock.
     :param body: the whole body, if it is short and has already arrived.
     """
 
@@ -65,6 +66,7 @@ class _ForwardedRequest(msgspec.Struct, frozen=True):
     captured: dict[str, str]
     principal: Principal
     client: Client
+    began_seconds: float | None
     request_id: str
     client_address: str
     secure: bool
@@ -148,7 +150,7 @@ class RequestForwarder:
         return forward
 
     async def _forward(self, resource: str, route: str, request: Request) -> Response:
-        number = next(self._numbers)
+        number, origin = next(self._numbers), requesters.origin()
         forwarded = _ForwardedRequest(
             number=number,
             resource=resource,
@@ -159,6 +161,7 @@ class RequestForwarder:
             captured=dict(request.captured),
             principal=request.principal,
             client=requesters.current_client(request.principal),
+            began_seconds=None if origin is None else origin.began_seconds,
             request_id=request.request_id,
             client_address=request.client_address,
             secure=request.secure,
@@ -370,6 +373,7 @@ class ForwardedRequestHandler:
             partial(self.channel.notify, WAITED, _encode(forwarded.number)),
         )
         requester: Requester = Requester(self._clock, caller)
+        requester.began_seconds = forwarded.began_seconds or requester.began_seconds
         requester.enter()
         running = self._running[forwarded.number] = Deferred.fromCoroutine(route(_request(forwarded, body)))
         try:

@@ -37,7 +37,7 @@ from callfs.metadata.history.items import ITEM_DEPTH
 from callfs.metadata.interfaces import StoredFile
 from callfs.metadata.quotas import NEW_DIRECTORY, quotas_along
 from callfs.metadata.system_attributes import CHECKSUM
-from callfs.model import Inode, Preconditions
+from callfs.model import Inode
 from callfs.runtime.written_file import PART_PREFIX
 from callfs.storage.content.joining import join_in_bucket, may_join
 from callfs.storage.content.read import require_blob
@@ -100,9 +100,6 @@ class PartPublisher(Publisher):
         """Return the upload's directory, given the inodes along the paths of the part and of the object."""
         return find_upload(hidden, self.upload.id, chain, self.upload.path)
 
-    def preconditions(self) -> Preconditions:
-        return self.spec.preconditions  # the completion names the entity tag of each part
-
     def label_path(self) -> str:
         return PART_PREFIX + self.upload.path
 
@@ -127,7 +124,6 @@ class PartPublisher(Publisher):
         hidden = await context.metadata.get_chain(self.path)
         chain = await context.metadata.get_chain(upload.path)
         item = self.find_item(hidden, chain)
-        self.admitted_etag = hidden[-1].etag if hidden[-1].path == self.path else None
         total = state_of(item).parts.bytes + size - hidden[-1].size
         check_total(total, self.max_total)
         # The parts are charged to their user. They must also fit into the object's directory.

@@ -167,6 +167,7 @@ class Versions:
             return DeleteObject(
                 # The earliest time makes the decision refuse. Otherwise it would shorten the time in the trash.
                 at=context.earliest() if may_be_locked else at,
+                began_at=context.began_at(),
                 principal=principal,
                 path=path,
                 parent_ids=() if version_id is None else context.parent_ids(path),

@@ -465,7 +465,6 @@ class File:
         else:
             await self._stop_streaming()
             publisher, written = await despite_outage(state.context, self._store_staged)
-        state.presence.note_own(written.inode)
         upload, self.upload = self.upload, Upload(state)
         state.on_result(publisher.path, self.size, None)
         if publisher.conflict is not None:

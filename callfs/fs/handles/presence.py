@@ -7,7 +7,7 @@ can reconnect and write the same file again before the rest are handled.
 
 from callfs.errors import ServerBusy
 from callfs.fs.context import FileContext
-from callfs.fs.write.ordering import Departure, id_of, is_superseded
+from callfs.fs.write.ordering import is_superseded
 from callfs.model import Inode
 
 
@@ -16,27 +16,17 @@ class Presence:
     The last sign of a session's client.
 
     :ivar has_left: set by the front end when the client's input has ended.
+    :ivar input_at: the time of its last input, at which the session's pending requests count as having begun.
     """
 
     def __init__(self, context: FileContext) -> None:
         self.has_left = False
         self._context = context
-        self._input_at = context.now()
-        self._own_ids: set[str] = set()
-        """What the session has changed since its last input. Its window bounds the number of such requests."""
+        self.input_at = context.now()
 
     def note_input(self) -> None:
         """Record that data has arrived from the client."""
-        self._input_at = self._context.now()
-        self._own_ids.clear()
-
-    def note_own(self, *inodes: Inode | None) -> None:
-        """Record entries that the session has changed. That does not stop its further requests."""
-        self._own_ids.update(id_of(inode) for inode in inodes if inode is not None)
-
-    def departure(self) -> Departure | None:
-        """Return the client's departure, if it has left."""
-        return Departure(self._input_at, self._own_ids) if self.has_left else None
+        self.input_at = self._context.now()
 
     async def check(self, path: str, current: Inode | None) -> tuple[str, ...] | None:
         """
@@ -45,8 +35,8 @@ class Presence:
         :param current: the entry that is at the path now.
         :return: the entity tags that the change must require, because it may yet wait for a lock.
         """
-        if (departure := self.departure()) is None:
+        if not self.has_left:
             return None
-        if await is_superseded(self._context, path, current, departure):
+        if await is_superseded(self._context, path, current, self.input_at):
             raise ServerBusy(f"{path} was changed while the request was waiting; send it again")
         return None if current is None or current.etag is None else (current.etag,)

@@ -1,5 +1,6 @@
 """A session's open files, and the operations on paths with the semantics that POSIX clients expect."""
 
+import dataclasses
 import enum
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import suppress
@@ -130,7 +131,8 @@ class Handles:
         def files_of_user() -> list[File]:
             return [file for each in sessions for file in each.files]
 
-        context = self._context
+        presence = Presence(self._context)
+        context = dataclasses.replace(self._context, session_began_at=lambda: presence.input_at)
         state = SessionState(
             context=context,
             scratch=self._scratch,
@@ -139,7 +141,7 @@ class Handles:
             on_result=on_result,
             keeping=self._keeping,
             deliveries=Deliveries(context),
-            presence=Presence(context),
+            presence=presence,
             files_of_user=files_of_user,
         )
         sessions.append(state)
@@ -529,7 +531,6 @@ class HandleTable:
         written = await self._session.create_directory(path, conditions)
         if not written.created:
             raise FileAlreadyExists(f"{path} already exists")
-        self.state.presence.note_own(written.inode)
         if not access.may_change_new(path):
             await self.state.deliveries.note(self.state.principal, written.inode)
         self._modes.note_directory(path, permissions)
@@ -573,7 +574,6 @@ class HandleTable:
         async def remove(stamp: str | None) -> None:
             conditions = Preconditions(if_match=etags, delivery=stamp)
             await self._session.remove(path, preconditions=conditions, is_save=True)
-            self.state.presence.note_own(inode)
 
         await self.state.deliveries.attempt(self.state.principal, path, Step.REMOVE, remove)
 
@@ -642,7 +642,6 @@ class HandleTable:
             moved = await session.move(request)
             if is_local:
                 log_if_ignored(self.state.principal.user, destination, inode.mode, moved.inode.mode)
-            presence.note_own(inode, replaced, moved.inode)
             self._writes.note_move(source, destination, is_replacing=replaced is not None)
             self._modes.forget_file(source)
             self._modes.forget_file(destination)

@@ -160,8 +160,8 @@ class Upload:
         if stored is None and self.mark is not None and current is None:
             return
         has_changed = content_stamp(current) != content_stamp(target)
-        departure = self._state.presence.departure()
-        sent_at = self._written_at if departure is None else min(self._written_at, departure.at)
+        presence = self._state.presence
+        sent_at = min(self._written_at, presence.input_at) if presence.has_left else self._written_at
         if has_changed and (current is None or current.is_directory or current.ctime >= sent_at):
             return
         value = replace(

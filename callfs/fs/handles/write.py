@@ -24,7 +24,6 @@ from callfs.fs.context import FileContext
 from callfs.fs.handles.context import SessionContext
 from callfs.fs.handles.staged import StagedCopy
 from callfs.fs.write.free_name import FreeNamePublisher
-from callfs.fs.write.ordering import Departure
 from callfs.fs.write.pipeline import Write, open_unpublished
 from callfs.fs.write.publisher import Admission, StoredContent
 from callfs.fs.write.spec import Source, WriteSpec
@@ -92,9 +91,9 @@ class HandlePublisher(FreeNamePublisher):
         if not self._is_unfinished:
             await super().check_sender()
 
-    def departure(self) -> Departure | None:
-        """Return the departure of the session's client. Content for the trash cannot undo a later change."""
-        return None if self._is_unfinished else self._presence.departure()
+    def may_have_left(self) -> bool:
+        """Return whether the session's client has left. Content for the trash cannot undo a later change."""
+        return self._presence.has_left and not self._is_unfinished
 
     def publish(self, content: StoredContent, needs_lock: bool, /) -> Awaitable[Written]:
         """Publish or keep the content."""

@@ -105,13 +105,16 @@ async def publish_staged(
         committed = await content.as_blob(blob_id) if own_id in locations else None
         return None if committed is None else NewContent.committed(blob_id, LocalPlacement(own_id), committed).blob
 
-    if (written := await Write(Publisher(context, principal, path, spec)).adopt(link)) is not None:
+    def write(spec: WriteSpec) -> Write:
+        publisher = Publisher(context, principal, path, spec)
+        publisher.outlasts_request = True
+        return Write(publisher)
+
+    if (written := await write(spec).adopt(link)) is not None:
         return written
     if (sha256 := await content.sha256()) is not None:
         spec = replace(spec, digests=(*spec.digests, ExpectedDigest("sha256", sha256)))
-    publisher = Publisher(context, principal, path, spec)
-    publisher.yields_to_newer = True
-    return await Write(publisher).store(Source(iter_chunks(content), content.size))
+    return await write(spec).store(Source(iter_chunks(content), content.size))
 
 
 async def to_local_blob(context: FileContext, content: IPartialUpload) -> str:

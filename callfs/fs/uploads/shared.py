@@ -387,7 +387,7 @@ class SharedUploads:
         plan = _plan_of(upload.state)
         completion = _Completion(self._context, principal, plan.path, replace(plan, size=plan.length))
         completion.upload, completion.charged = upload, upload.state.parts
-        completion.yields_to_newer = True
+        completion.outlasts_request = True
         return completion
 
     # Concatenation.

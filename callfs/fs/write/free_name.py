@@ -5,7 +5,6 @@ from collections.abc import Iterator
 from callfs import paths
 from callfs.errors import CallFSError, FileAlreadyExists
 from callfs.fs.context import FileContext
-from callfs.fs.write.ordering import Departure
 from callfs.fs.write.publisher import Admission, Publisher, Recheck, StoredContent
 from callfs.fs.write.spec import WriteSpec
 from callfs.metadata.commands import Written
@@ -38,9 +37,9 @@ class FreeNamePublisher(Publisher):
             except self.conflicts as error:
                 self.take_next_name(error)
 
-    def departure(self) -> Departure | None:
-        """Return ``None``, because an earlier file of the same name may be anybody's."""
-        return None
+    def may_have_left(self) -> bool:
+        """Return false, because an earlier file of the same name may be anybody's."""
+        return False
 
     async def apply(self, content: StoredContent) -> Written:
         """Apply the command under the first free name."""

@@ -4,11 +4,13 @@ Keeps a write whose client has left from undoing later changes.
 Complete content is stored even if its connection closes, because the client may only have half-closed it, or may
 not wait for a file to close. But making it durable takes time, in which the client can already have uploaded the
 file again, or deleted it.
+
+Changes are ordered by the time at which their requests *began*, which the feed records. The time of a commit says
+nothing about the order: ffmpeg sends its playlist again before the last one is stored.
 """
 
-from collections.abc import AsyncGenerator, Awaitable, Callable, Container
-from contextlib import aclosing
-from typing import NamedTuple
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import aclosing, suppress
 
 from msgspec.structs import replace
 
@@ -22,63 +24,64 @@ from callfs.metadata.feed import Change, ChangeKind
 from callfs.metadata.storage.stored import written_at
 from callfs.model import Inode, Preconditions
 
-CHANGED_MEANWHILE = "the file was changed while its upload was waiting; retry to replace it"
-
+_CHANGED_MEANWHILE = "the file was changed while its upload was waiting; retry to replace it"
 _ANY = ("*",)
 _BATCH_ENTRIES = 100
 _MAX_ENTRIES = 10_000
-"""The number of recent changes that are searched for moves and deletions."""
+"""The number of recent changes that are searched."""
+
+_Apply = Callable[[Preconditions], Awaitable[Written]]
 
 
-class Departure(NamedTuple):
-    """
-    A client that has left before its request was carried out.
-
-    :param at: a time at which the client was still waiting. Later changes take precedence over its request.
-    :param own_ids: what its other waiting requests have changed since; see :func:`id_of`.
-    """
-
-    at: int
-    own_ids: Container[str] = ()
-
-
-def id_of(inode: Inode) -> str:
-    """Return the ID of a file's content, or of a directory."""
-    return inode.content_id or inode.id
-
-
-def replacing_only(etag: str | None, conditions: Preconditions) -> Preconditions:
-    """Add the condition that the file has an entity tag or, without one, that it does not exist."""
-    return replace(conditions, if_none_match=_ANY) if etag is None else replace(conditions, if_match=(etag,))
-
-
-async def apply_unless_superseded(
-    context: FileContext,
-    path: str,
-    spec: WriteSpec,
-    departure: Departure,
-    apply: Callable[[Preconditions], Awaitable[Written]],
+async def apply_in_order(
+    context: FileContext, path: str, spec: WriteSpec, may_have_left: Callable[[], bool], apply: _Apply
 ) -> Written:
     """
-    Apply the write of a client that has left.
+    Apply a write, unless its client has left and a change that began later has been committed.
 
-    :raises ServerBusy: a later change takes precedence; see :func:`is_superseded`.
+    :raises ServerBusy: that change takes precedence.
     """
+    at = context.now()
+    if _replaces_any_version(spec) and not may_have_left():
+        # The client can still leave, and write again through a process that is faster than this one.
+        with suppress(PreconditionFailed):
+            return await apply(replace(spec.preconditions, if_unchanged_since=at))
+    if may_have_left() and (began_at := context.began_at()) is not None:
+        return await _apply_unless_superseded(context, path, spec, began_at, apply)
+    return await apply(spec.preconditions)
+
+
+async def check_not_superseded(context: FileContext, path: str, spec: WriteSpec) -> None:
+    """Refuse the write of a client that has left before its content is stored, if :func:`apply_in_order` would."""
+    if _replaces_any_version(spec) and (began_at := context.began_at()) is not None:
+        current = await context.metadata.get(path)
+        if await is_superseded(context, path, current, began_at):
+            raise ServerBusy(_CHANGED_MEANWHILE)
+
+
+async def _apply_unless_superseded(
+    context: FileContext, path: str, spec: WriteSpec, began_at: int, apply: _Apply
+) -> Written:
     current, is_conditional = await context.metadata.get(path), not _replaces_any_version(spec)
     while True:
         if current is not None and (is_conditional or current.is_directory):
             return await apply(spec.preconditions)
-        if await is_superseded(context, path, current, departure):
-            raise ServerBusy(CHANGED_MEANWHILE)
+        if await is_superseded(context, path, current, began_at):
+            raise ServerBusy(_CHANGED_MEANWHILE)
         if is_conditional:
             return await apply(spec.preconditions)
         etag = None if current is None else current.etag
         try:
-            return await apply(replacing_only(etag, spec.preconditions))
+            return await apply(_replacing_only(etag, spec.preconditions))
         except PreconditionFailed, FileNotFound:
             current = await context.metadata.get(path)
             if (current and current.etag) == etag:
                 raise
+
+
+def _replacing_only(etag: str | None, conditions: Preconditions) -> Preconditions:
+    """Add the condition that the file has an entity tag or, without one, that it does not exist."""
+    return replace(conditions, if_none_match=_ANY) if etag is None else replace(conditions, if_match=(etag,))
 
 
 def _replaces_any_version(spec: WriteSpec) -> bool:
@@ -93,32 +96,35 @@ def _replaces_any_version(spec: WriteSpec) -> bool:
     )
 
 
-async def is_superseded(context: FileContext, path: str, current: Inode | None, departure: Departure) -> bool:
+async def is_superseded(context: FileContext, path: str, current: Inode | None, began_at: int) -> bool:
     """
-    Return whether a path has been written, filled by a move, or vacated since a departure.
+    Return whether a request that began after a time has written a path, filled it by a move, or vacated it.
 
     :param current: the entry that is at the path now.
     """
 
-    def is_later(at: int, changed_id: str) -> bool:
-        # A time in the future can only come from a wrong clock.
-        return departure.at < at <= context.now() and changed_id not in departure.own_ids
+    def is_later(at: int) -> bool:
+        return began_at < at <= context.now()  # a time in the future can only come from a wrong clock
 
-    if current is not None:
-        created_at = current.created_at if current.blob is None else written_at(current)
-        if is_later(created_at, id_of(current)):
-            return True
-    async with aclosing(_moves_and_deletions(context, departure.at)) as changes:
+    has_seen_current = False
+    async with aclosing(_changes_after(context, began_at)) as changes:
         async for change in changes:
             state = change.before if current is None else change.after
-            is_concerned = state is not None and paths.is_within(path, state.path)
-            if is_concerned and is_later(change.at, change.content_id or change.inode_id):
+            is_concerned = state is not None and (
+                state.path == path if change.kind is ChangeKind.CREATE else paths.is_within(path, state.path)
+            )
+            if is_concerned and is_later(change.began_at or change.at):
                 return True
-    return False
+            if current is not None and (change.inode_id, change.content_id) == (current.id, current.content_id):
+                has_seen_current = True
+    if current is None or has_seen_current:
+        return False
+    # The search has not reached this write. It began shortly before its content was stored.
+    return is_later(current.created_at if current.blob is None else written_at(current))
 
 
-async def _moves_and_deletions(context: FileContext, after_at: int) -> AsyncGenerator[Change]:
-    """Yield the moves and deletions at the end of the feed that are later than a time."""
+async def _changes_after(context: FileContext, after_at: int) -> AsyncGenerator[Change]:
+    """Yield the changes of contents and names at the end of the feed that were made after a time."""
     older_count = 0
     async with aclosing(newest_changes(context.metadata, _BATCH_ENTRIES, _MAX_ENTRIES)) as changes:
         async for change in changes:
@@ -127,5 +133,5 @@ async def _moves_and_deletions(context: FileContext, after_at: int) -> AsyncGene
                 older_count += 1
                 if older_count == _BATCH_ENTRIES:
                     return
-            elif change.kind in (ChangeKind.MOVE, ChangeKind.DELETE):
+            elif change.kind not in (ChangeKind.ATTRIBUTES, ChangeKind.RESCAN):
                 yield change

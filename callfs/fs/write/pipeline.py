@@ -35,19 +35,16 @@ from callfs.errors import (
     ChecksumMismatch,
     Conflict,
     ContentMoved,
-    FileNotFound,
     InsufficientStorage,
     InternalError,
     MetadataUnavailable,
     OutcomeUnknown,
     PeerUnavailable,
-    PreconditionFailed,
     ServerBusy,
     ServiceUnavailable,
 )
 from callfs.fs.context import FileContext
 from callfs.fs.types import OpenFile
-from callfs.fs.write.ordering import CHANGED_MEANWHILE
 from callfs.fs.write.publisher import Admission, Publisher, StoredContent
 from callfs.fs.write.spec import CHECKSUMS_HEADER, MAX_COLLECTED_BYTES, ExpectedDigest, Source
 from callfs.ids import key_number
@@ -500,8 +497,6 @@ class Write:
         except Exception as error:
             # Not "finally": if the coroutine is closed without an error, the outcome of the command is unknown.
             try:
-                if isinstance(error, PreconditionFailed | FileNotFound) and self._publisher.may_be_abandoned:
-                    raise ServerBusy(CHANGED_MEANWHILE) from None
                 if not (may_rewrite and isinstance(error, ContentMoved)):
                     raise
                 written = await self._rewrite(NewContent(blob, content))

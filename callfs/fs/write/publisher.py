@@ -16,15 +16,13 @@ from twisted.logger import Logger
 from callfs.errors import (
     BadRequest,
     PayloadTooLarge,
-    ResourceLocked,
-    ServerBusy,
 )
 from callfs.fs.admission import check_early
 from callfs.fs.context import FileContext, locked
 from callfs.fs.leftovers import with_room
 from callfs.fs.quotas import Guard, apply_with_usage, check_size
 from callfs.fs.write.encryption import refuse_plaintext
-from callfs.fs.write.ordering import CHANGED_MEANWHILE, Departure, apply_unless_superseded, replacing_only
+from callfs.fs.write.ordering import apply_in_order, check_not_superseded
 from callfs.fs.write.spec import WriteSpec
 from callfs.ids import new_content_id
 from callfs.metadata.commands import CreateFile, PutFile, Written
@@ -43,7 +41,6 @@ from callfs.storage.content.new_content import (
     check_placement,
 )
 from callfs.storage.content.publishing import apply_publishing
-from callfs.storage.context import microseconds
 
 Recheck = Callable[[], Awaitable[None]]
 """A function that raises an error if content that has arrived may no longer be published."""
@@ -93,18 +90,15 @@ class Publisher:
     :ivar access: the access of the writer, once :meth:`admit` has looked it up.
     :ivar has_command: whether a command may have been submitted.
     :ivar requester: the request that must not have been abandoned when the content is published, if any.
-    :ivar yields_to_newer: whether the write can outlast its request, and so must not replace what has been written
-        while it waited for memory.
-    :ivar admitted_etag: the entity tag of the file at ``path`` when the write was admitted, if there was one.
+    :ivar outlasts_request: whether the write continues after its client has been told to try again.
     :cvar needs_sha256: false if a CRC digest suffices for the content; see :mod:`callfs.crc_digests`.
     """
 
     max_size = sys.maxsize
     has_command = False
     needs_sha256 = True
-    yields_to_newer = False
+    outlasts_request = False
     access: Access
-    admitted_etag: str | None = None
 
     def __init__(
         self, context: FileContext, principal: Principal, path: str, spec: WriteSpec, recheck: Recheck | None = None
@@ -117,7 +111,6 @@ class Publisher:
         self.recheck = recheck
         self.requester = requesters.current()  # the commit is shielded, and can outlive the request
         self._origin = requesters.origin()
-        self._began_at = context.now()
         # Without a key file, nothing is encrypted and no bucket demands it.
         self.may_be_plaintext = context.keys.path is None and not spec.must_encrypt
 
@@ -140,7 +133,6 @@ class Publisher:
         chain, existing = lookup.access.whole_chain, lookup.inode
         quota_bytes = await self.check_quotas(chain, existing, self.size or 0)
         self._confine(chain)
-        self.admitted_etag = None if existing is None else existing.etag
         return Admission(chain, existing, quota_bytes)
 
     def check_options(self) -> None:
@@ -204,27 +196,10 @@ class Publisher:
             await self.recheck()
         self.principal = await self.context.users.current(self.principal)
 
-    @property
-    def may_be_abandoned(self) -> bool:
-        """Whether the write could replace a file although its client has left, unnoticed behind a proxy."""
-        requester = self.requester
-        if requester is None or not requester.is_proxied or self.spec.create_only:
-            return False
-        return requester.has_waited_long
-
-    def preconditions(self) -> Preconditions:
-        """Return the conditions of the command. A write that may be abandoned replaces only what it has seen."""
-        if not self.may_be_abandoned:
-            return self.spec.preconditions
-        return replacing_only(self.admitted_etag, self.spec.preconditions)
-
     async def check_after_wait(self) -> None:
-        """Refuse a write whose client may have left unnoticed, if its path has changed since it was admitted."""
-        if not (self.yields_to_newer or self.may_be_abandoned):
-            return
-        current = await self.context.metadata.get(self.path)
-        if (current and current.etag) != self.admitted_etag:
-            raise ResourceLocked(CHANGED_MEANWHILE) if self.yields_to_newer else ServerBusy(CHANGED_MEANWHILE)
+        """Refuse a write that is already certain to give way, so that its content need not be stored."""
+        if self.may_have_left():
+            await check_not_superseded(self.context, self.path, self.spec)
 
     def publish(self, content: StoredContent, needs_lock: bool, /) -> Awaitable[Written]:
         """
@@ -244,22 +219,18 @@ class Publisher:
         async with locked(self.context, self.path, requester=self.requester):
             return await self.apply(content)
 
-    def departure(self) -> Departure | None:
-        """Return the departure of the write's client, if that has left."""
-        origin = self._origin
-        if origin is None or not origin.has_left:
-            return None
-        if self.spec.create_only:
-            # An earlier step of the same request, such as a rollback, may have freed the path.
-            return Departure(self._began_at)
-        return Departure(self.context.now() - microseconds(origin.clock.seconds() - origin.began_seconds))
+    def may_have_left(self) -> bool:
+        """Return whether the write must give way to the changes that began later."""
+        if (origin := self._origin) is None:
+            return False
+        if origin.is_answered:
+            return self.outlasts_request
+        return origin.has_left or (origin.is_proxied and origin.has_waited_long)
 
     def apply(self, content: StoredContent) -> Awaitable[Written]:
         """Build the command for the current path and options, and apply it."""
-        if (departure := self.departure()) is None:
-            return self._submit(content, self.preconditions())
         submit = partial(self._submit, content)
-        return apply_unless_superseded(self.context, self.path, self.spec, departure, submit)
+        return apply_in_order(self.context, self.path, self.spec, self.may_have_left, submit)
 
     def _submit(self, content: StoredContent, conditions: Preconditions) -> Awaitable[Written]:
         context, spec, blob, headers = self.context, self.spec, content.blob, self.spec.headers
@@ -271,6 +242,7 @@ class Publisher:
         ids, self.has_command = context.new_ids(self.path), True
         command = self.command(
             at=context.now(),
+            began_at=context.began_at(),
             principal=self.principal,
             path=self.path,
             inode_id=ids[0],

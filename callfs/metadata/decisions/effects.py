@@ -8,6 +8,7 @@ from typing import Any, assert_never
 
 import msgspec
 
+from callfs.metadata.feed import Change
 from callfs.metadata.records import DropRecords, SetRecord
 from callfs.model import (
     BlobRef,
@@ -228,9 +229,14 @@ class SetStoreId(msgspec.Struct, frozen=True):
 
 
 class Append(msgspec.Struct, frozen=True):
-    """Append an encoded :class:`callfs.metadata.feed.Change` to the change feed. The store assigns its position."""
+    """Append a change to the change feed. The store assigns its position."""
 
-    value: bytes
+    change: Change
+
+    @property
+    def value(self) -> bytes:
+        """The value of the record."""
+        return msgspec.msgpack.encode(self.change)
 
 
 Effect = (

@@ -79,6 +79,7 @@ from callfs.metadata.decisions.placement.index import reindex
 from callfs.metadata.decisions.placement.marks import abandon_blobs, mark_damaged, repair_inline
 from callfs.metadata.decisions.placement.relocate import relocate
 from callfs.metadata.decisions.records import write_records
+from callfs.metadata.decisions.tree.changes import with_beginning
 from callfs.metadata.decisions.tree.charges import charge_files
 from callfs.metadata.decisions.tree.purge import take_apart
 from callfs.metadata.decisions.tree.unfinished_copies import note_copy
@@ -88,10 +89,16 @@ from callfs.metadata.system_attributes import RETAINED
 
 
 def _indexing(decide: Callable[[Any, Facts], Decision]) -> Callable[[Any, Facts], Decision]:
-    """Wrap a decision function, so that the inodes that it adds or removes enter or leave the indexes."""
+    """
+    Wrap a decision function, so that the inodes that it adds or removes enter or leave the indexes.
+
+    The feed's entries also get the command's ``began_at`` here.
+    """
 
     def decide_and_index(command: Any, facts: Facts) -> Decision:
         decision = decide(command, facts)
+        if command.began_at is not None:
+            decision = Decision(decision.result, with_beginning(decision.effects, command.began_at))
         effects: list[Effect] = []
         for effect in decision.effects:
             if type(effect) is AddInode and effect.inode.headers:

@@ -22,7 +22,7 @@ from callfs.metadata.raft.codec import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "be9af812b98b3c6d0114b783f488f144132f17e53306dc1d308d85c74eb167b0"
+WIRE_FORMAT = "43120bb5897b7feeaf0c7f3eac0444a6650a529228aac95a9af9eee0adf57258"
 """
 Of all kinds and their fields. A change needs a new format, and perhaps a conversion in
 ``callfs/migrations/raft/commands.py``; see "Change the format" in ``docs/extending.rst``. Then update this digest.

@@ -15,8 +15,6 @@ from callfs.permissions import OTHERS_MAY_READ
 Located = tuple[Inode, Sequence[Inode]]
 """An inode and its ancestors, root first. New parent directories may be omitted, because anyone can read them."""
 
-_encode = msgspec.msgpack.Encoder().encode
-
 
 def record(
     facts: Facts, kind: ChangeKind, at: int, user: str, before: Located | None, after: Located | None
@@ -27,7 +25,7 @@ def record(
         return ()
     inode = located[0]
     old, new = None if before is None else _state(*before), None if after is None else _state(*after)
-    return (Append(_encode(Change(kind, at, user, inode.id, inode.content_id, old, new))),)
+    return (Append(Change(kind, at, user, inode.id, inode.content_id, old, new)),)
 
 
 def record_created(
@@ -39,6 +37,16 @@ def record_created(
         if type(effect) is AddInode:
             appends += record(facts, ChangeKind.CREATE, at, user, None, (effect.inode, ancestors))
     return appends
+
+
+def with_beginning(effects: Iterable[Effect], began_at: int) -> tuple[Effect, ...]:
+    """Return effects whose changes say when their request began."""
+    return tuple(
+        [
+            Append(msgspec.structs.replace(each.change, began_at=began_at)) if type(each) is Append else each
+            for each in effects
+        ]
+    )
 
 
 def _state(inode: Inode, ancestors: Sequence[Inode]) -> EntryState:

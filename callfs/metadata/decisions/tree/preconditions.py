@@ -29,6 +29,8 @@ def check_preconditions(inode: Inode | None, preconditions: Preconditions) -> No
         if preconditions.if_none_match == _ANY:
             raise PreconditionFailed("the resource already exists, and the request only allows creating it")
         raise PreconditionFailed("If-None-Match failed: the resource exists and has a matching entity tag")
+    if inode is not None and (since := preconditions.if_unchanged_since) is not None and inode.ctime > since:
+        raise PreconditionFailed("a later command has changed the resource")
 
 
 def _check_object(inode: Inode | None, preconditions: Preconditions) -> None:

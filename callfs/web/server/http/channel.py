@@ -21,6 +21,7 @@ before the sender is authenticated, nothing has to be checked a second time.
 import enum
 import re
 from collections.abc import Callable
+from typing import Any
 
 from twisted.internet.interfaces import IDelayedCall, IHalfCloseableProtocol
 from twisted.logger import Logger
@@ -29,7 +30,8 @@ from zope.interface import implementer
 
 from callfs.errors import BadRequest, CallFSError, RequestTimeout
 from callfs.fs.write.spec import MAX_COLLECTED_BYTES
-from callfs.runtime.tcp import has_peer_closed, round_trip_seconds, underlying_transport
+from callfs.runtime.arrivals import follow_arrivals, seconds_since_arrival
+from callfs.runtime.tcp import buffered_bytes, has_peer_closed, round_trip_seconds, underlying_transport
 from callfs.web.server.http.access_log import report_rejection
 from callfs.web.server.http.context import Context
 from callfs.web.server.http.exchange import REQUEST_ID_BYTES, Exchange
@@ -51,6 +53,7 @@ _READ_BYTES = 64 * 1024
 _BODY_READ_BYTES = 256 * 1024
 _MAX_PIPELINED_BYTES = 64 * 1024
 _EMPTY_LINES = re.compile(rb"(?:\r\n)+")
+_READING_METHODS = ("GET", "HEAD")
 
 
 class State(enum.Enum):
@@ -89,6 +92,8 @@ class Channel(ResponseWriter):
         self._read_closed = False
         self._body_paused = False
         self._should_reconnect = False
+        self._take: Callable[[Any], bool] | None = None
+        self._is_moving = False
         self._head: HTTP1Head | None = None
         self._decoder: BodyDecoder | None = None
         self._exchange: Exchange | None = None
@@ -100,6 +105,7 @@ class Channel(ResponseWriter):
 
     def connectionMade(self) -> None:
         super().connectionMade()
+        follow_arrivals(self.transport)
         self._read_timer.start(self._context.settings.read_timeout_seconds)
 
     def connectionLost(self, reason: Failure | None = None) -> None:
@@ -159,8 +165,34 @@ class Channel(ResponseWriter):
             self._close()
 
     def ask_to_reconnect(self) -> None:
-        """Make the next response the last one, unless the client has already pipelined another request."""
+        """
+        Send ``Connection: close`` in the next response, unless the client has already pipelined another request.
+
+        Closing is left to the client. ffmpeg ignores the header, and would lose its next upload without an error.
+        """
         self._should_reconnect = True
+
+    def ask_to_move(self, take: Callable[[Any], bool]) -> None:
+        """
+        Offer the transport to another process after the next response. The state of TLS cannot move.
+
+        :param take: returns whether it has taken the transport. In that case, ``on_closed`` is never called.
+        """
+        if self._plain_socket is None:
+            self.ask_to_reconnect()
+        else:
+            self._take = take
+
+    def _move(self, take: Callable[[Any], bool]) -> None:
+        self._is_moving = False
+        self._flush_pending_response()
+        transport = self.transport
+        is_done = self.is_idle and not (buffered_bytes(transport) or transport.disconnecting or self._read_closed)
+        if is_done and not self._context.closing and take(transport):
+            self._on_closed = lambda _: None
+            self.connectionLost()
+        else:
+            self._update_reading()
 
     # Input.
 
@@ -219,6 +251,8 @@ class Channel(ResponseWriter):
         self.reset_response(head.http_1_1)
         body = BodyStream(head.body_length, self)
         exchange = self._exchange = Exchange(self._context, self, head, body)
+        if head.method not in _READING_METHODS:
+            exchange.backdate(seconds_since_arrival(self.transport))
         if body.complete:
             self._state = _BUSY
             self._input = rest
@@ -291,7 +325,7 @@ class Channel(ResponseWriter):
 
     def _update_reading(self) -> None:
         if self._state is _HEAD:
-            should_read = not self.blocked
+            should_read = not (self.blocked or self._is_moving)
         elif self._state is _BODY:
             should_read = not self._body_paused
         elif self._state is _BUSY:
@@ -348,9 +382,13 @@ class Channel(ResponseWriter):
 
     def must_close(self) -> bool:
         """Return whether the connection must close after the response that is about to start."""
-        if self._head is None or self._exchange is None or (self._should_reconnect and not self._input):
+        if self._head is None or self._exchange is None:
             return True
         return not self._head.keep_alive or self._context.closing or not self._exchange.body.complete
+
+    def should_reconnect(self) -> bool:
+        """See :meth:`ask_to_reconnect`."""
+        return self._should_reconnect and not self._input
 
     def exchange_ended(self) -> None:
         exchange, self._exchange = self._exchange, None
@@ -373,6 +411,11 @@ class Channel(ResponseWriter):
         self._read_timer.start(self._context.settings.read_timeout_seconds)
         if self._input or self._read_closed or not self._reading or self.blocked:
             self._advance()
+        if self._take is not None and self.is_idle:
+            # The response may still wait for its batch. Until that is sent, the next request must stay unread.
+            self._context.clock.callLater(0, self._move, self._take)
+            self._take, self._is_moving = None, True
+            self._update_reading()
         if self._context.closing:
             # The response head may have been sent before shutdown began, without "Connection: close".
             self.close_gracefully()

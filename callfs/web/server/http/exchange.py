@@ -122,6 +122,10 @@ class Exchange:
         self.audit = AuditDetails()
         self._requester = body.requester = Requester(context.clock, self)
 
+    def backdate(self, seconds: float) -> None:
+        """Record that the request had reached this machine some time before it was read."""
+        self._requester.began_seconds -= seconds
+
     def offer_to_short_path(self, connection: int | None = None) -> bool:
         """
         Take over a request that may be an ordinary read, and return true. Otherwise the caller must start it.

@@ -21,6 +21,7 @@ from twisted.internet.protocol import Protocol as TwistedProtocol
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from callfs.runtime.arrivals import follow_arrivals
 from callfs.runtime.tls_transport import TLSTransport
 from callfs.web.server.http.idle_timer import IdleTimer
 
@@ -100,6 +101,7 @@ class TLSNegotiator(TwistedProtocol):
         return self._protocol
 
     def connectionMade(self) -> None:
+        follow_arrivals(self.transport)  # a request can arrive together with the end of the handshake
         self._timer.start(HANDSHAKE_TIMEOUT_SECONDS)
 
     def dataReceived(self, data: bytes) -> None:

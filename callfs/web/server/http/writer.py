@@ -159,6 +159,10 @@ class ResponseWriter(Protocol):
         """Return whether the connection must close after the response that is about to start."""
         raise NotImplementedError
 
+    def should_reconnect(self) -> bool:
+        """Return whether the response that is about to start asks the client to close the connection."""
+        raise NotImplementedError
+
     def reset_response(self, http_1_1: bool) -> None:
         """Reset the response state for a new request."""
         self._flush_pending_response()
@@ -180,7 +184,7 @@ class ResponseWriter(Protocol):
             self._context.date_line(),
             static_block(head.response.policy, security, alternative),
             chunked=self._chunked,
-            close=self.close_after,
+            close=self.close_after or self.should_reconnect(),
         )
         self.headers_sent = True
         if self._chunked:
