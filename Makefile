@@ -129,7 +129,7 @@ servers:
 	  exfatprogs:mkfs.exfat exfat-fuse:mount.exfat-fuse xfsprogs:mkfs.xfs btrfs-progs:mkfs.btrfs e2fsprogs:mkfs.ext4 iproute2:ip \
 	  openssh-client:sftp openssh-server:sshd lftp putty-tools:psftp procps:pgrep \
 	  'locales:/usr/share/i18n/locales/de_DE' convmv \
-	  sshfs davfs2:mount.davfs vim tini zsh fish man-db:man pebble systemd:systemd-analyze
+	  ffmpeg sshfs davfs2:mount.davfs vim tini zsh fish man-db:man pebble systemd:systemd-analyze
 	@etc/dev/require-promtool
 	@etc/dev/require-client-python $(VENV) || echo "The tests of the light wheel will fail without it." >&2
 	@etc/dev/require-restic $(VENV) || echo "Some tests of off-site backups will fail without it." >&2

@@ -13,7 +13,7 @@ from typing import Any
 
 from twisted.internet.main import CONNECTION_LOST
 
-from callfs.runtime.tcp import underlying_socket, underlying_transport
+from callfs.runtime.tcp import survives_reset, underlying_socket, underlying_transport
 
 _SO_TIMESTAMP = 29
 _TIME = struct.Struct("ll")
@@ -40,8 +40,10 @@ class _Reader:
             data, self.ancillary, _, _ = transport.socket.recvmsg(transport.bufferSize, _ANCILLARY_BYTES)
         except BlockingIOError:
             return None
-        except OSError:
-            return CONNECTION_LOST
+        except OSError as error:
+            if not (isinstance(error, ConnectionError) and survives_reset(transport)):
+                return CONNECTION_LOST
+            data = b""
         return transport._dataReceived(data)
 
 

@@ -86,8 +86,11 @@ class DirectWriter:
                 # Buffering pauses the producer, so that a fast client cannot keep the reactor from serving others.
                 self._budget = _MAX_DIRECT_BYTES
             else:
-                try:  # noqa: SIM105 (contextlib.suppress is slow)
+                try:
                     data = data[transport.socket.send(data) :]
+                except ConnectionError:
+                    if survives_reset(transport):
+                        return
                 except OSError:
                     pass
         if data:
@@ -99,6 +102,20 @@ def underlying_transport(transport: Any) -> Any:
     while (lower := getattr(transport, "transport", None)) is not None:
         transport = lower
     return transport
+
+
+def set_survives_reset(transport: Any, survives: bool) -> None:
+    """
+    Choose whether a reset by the peer counts as a half-close, so that the data before it can still be read.
+
+    A peer sends a reset if it closes with unread data, or receives any later. Direct writes are then discarded.
+    """
+    underlying_transport(transport).survives_reset = survives
+
+
+def survives_reset(connection: Connection) -> bool:
+    """Return the choice of :func:`set_survives_reset`."""
+    return getattr(connection, "survives_reset", False)
 
 
 def underlying_socket(transport: Any) -> socket.socket | None:

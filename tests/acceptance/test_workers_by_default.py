@@ -4,6 +4,7 @@ import contextlib
 import os
 import select
 import signal
+import socket
 import sqlite3
 import sys
 from itertools import count
@@ -133,6 +134,21 @@ def test_a_load_closes_no_connection(start, secure):
     assert [event for event in node.events() if event["level"] in ("error", "critical")] == []
 
 
+@pytest.mark.parametrize("secure", [False, True])
+def test_pipelined_writes_survive_a_reset(start, secure):
+    node = start(NEVER_BUSY, secure=secure)
+    client, paths = node.client(), [f"/{number}" for number in range(5)]
+    with contextlib.closing(sqlite3.connect(node.database)) as database, client.connect() as wire:
+        database.execute("BEGIN IMMEDIATE")
+        wire.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        for path in paths:
+            wire.send_request("PUT", f"/v1/files{path}", {**client.authorization(), "Content-Length": "1"})
+            wire.send(b"x")
+        wire.reset()
+    eventually(lambda: all(map(client.exists, paths)), what="all files")
+    client.close()
+
+
 def test_writes_that_a_worker_reads_late_keep_their_order(start):
     node = start(NEVER_BUSY, settings={"server": {"workers": 2}})
     client = node.client()
@@ -210,7 +226,7 @@ def test_a_worker_stays_for_a_transfer_and_for_work_that_outlives_its_client(sta
     node = start(NEVER_BUSY, "load.REST_SECONDS = 0.2", settings=settings)
     with (
         contextlib.closing(sqlite3.connect(node.database)) as database,
-        sent(node.client(), "PUT", "/v1/files/f", CONTENT[:-1], length=len(CONTENT)) as upload,
+        sent(node.client(), "POST", "/v1/files/f", CONTENT[:-1], length=len(CONTENT)) as upload,
     ):
         wait_for_gauge(node, "callfs_open_uploads", 1)
         wait_for_gauge(node, WORKERS, 1)

@@ -3,6 +3,7 @@
 from tests.model.bad_year import BadYear
 from tests.model.clients import Clients
 from tests.model.cluster import REPAIR_DELAY_SECONDS, Cluster
+from tests.model.departures import Departures
 from tests.model.encryption import EncryptionSteps
 from tests.model.faults import Faults
 from tests.model.guards import check_guards
@@ -117,6 +118,7 @@ class History:
         await UnsignedParts(cluster, self._properties, clients).upload_with_damage()
         if cluster.bucket is not None:
             await TieringSteps(cluster, self._properties, faults, clients, self._settle).enter_and_leave()
+        await Departures(cluster, self._properties, clients).run()
         await check_guards(cluster, self._properties, clients)
 
     async def _run_fixed_steps_with_caches(self):

@@ -31,7 +31,13 @@ from zope.interface import implementer
 from callfs.errors import BadRequest, CallFSError, RequestTimeout
 from callfs.fs.write.spec import MAX_COLLECTED_BYTES
 from callfs.runtime.arrivals import follow_arrivals, seconds_since_arrival
-from callfs.runtime.tcp import buffered_bytes, has_peer_closed, round_trip_seconds, underlying_transport
+from callfs.runtime.tcp import (
+    buffered_bytes,
+    has_peer_closed,
+    round_trip_seconds,
+    set_survives_reset,
+    underlying_transport,
+)
 from callfs.web.server.http.access_log import report_rejection
 from callfs.web.server.http.context import Context
 from callfs.web.server.http.exchange import REQUEST_ID_BYTES, Exchange
@@ -54,6 +60,8 @@ _BODY_READ_BYTES = 256 * 1024
 _MAX_PIPELINED_BYTES = 64 * 1024
 _EMPTY_LINES = re.compile(rb"(?:\r\n)+")
 _READING_METHODS = ("GET", "HEAD")
+_WRITING_METHODS = ("PUT", "DELETE")
+"""ffmpeg sends these without reading the responses. Its close is then a reset, which must not discard them."""
 
 
 class State(enum.Enum):
@@ -94,6 +102,8 @@ class Channel(ResponseWriter):
         self._should_reconnect = False
         self._take: Callable[[Any], bool] | None = None
         self._is_moving = False
+        self._has_pipelined = False
+        self._is_writing = True
         self._head: HTTP1Head | None = None
         self._decoder: BodyDecoder | None = None
         self._exchange: Exchange | None = None
@@ -106,6 +116,7 @@ class Channel(ResponseWriter):
     def connectionMade(self) -> None:
         super().connectionMade()
         follow_arrivals(self.transport)
+        set_survives_reset(self.transport, self._is_writing)
         self._read_timer.start(self._context.settings.read_timeout_seconds)
 
     def connectionLost(self, reason: Failure | None = None) -> None:
@@ -251,6 +262,9 @@ class Channel(ResponseWriter):
         self.reset_response(head.http_1_1)
         body = BodyStream(head.body_length, self)
         exchange = self._exchange = Exchange(self._context, self, head, body)
+        if (head.method in _WRITING_METHODS) != self._is_writing:
+            self._is_writing = not self._is_writing
+            set_survives_reset(self.transport, self._is_writing)
         if head.method not in _READING_METHODS:
             exchange.backdate(seconds_since_arrival(self.transport))
         if body.complete:
@@ -410,8 +424,10 @@ class Channel(ResponseWriter):
         self._state = _HEAD
         self._read_timer.start(self._context.settings.read_timeout_seconds)
         if self._input or self._read_closed or not self._reading or self.blocked:
+            self._has_pipelined |= bool(self._input)
             self._advance()
-        if self._take is not None and self.is_idle:
+        # A pipelining client could reset the connection on its way, and the other process could then not adopt it.
+        if self._take is not None and self.is_idle and not self._has_pipelined:
             # The response may still wait for its batch. Until that is sent, the next request must stay unread.
             self._context.clock.callLater(0, self._move, self._take)
             self._take, self._is_moving = None, True
