@@ -1,5 +1,5 @@
 """
-Tells how long ago the data of a TCP connection reached this machine.
+Tells how long ago the data of a TCP connection reached this machine, and how it ended.
 
 A connection can wait for a worker to start, and a busy process reads late. The times of reading therefore do not
 show in which order a client has sent requests on several connections.
@@ -32,6 +32,7 @@ class _Reader:
 
     def __init__(self, transport: Any) -> None:
         self._transport = transport
+        self.was_reset = False
         self.ancillary: Sequence[tuple[int, int, bytes]] = ()
 
     def __call__(self) -> object:
@@ -43,7 +44,7 @@ class _Reader:
         except OSError as error:
             if not (isinstance(error, ConnectionError) and survives_reset(transport)):
                 return CONNECTION_LOST
-            data = b""
+            data, self.was_reset = b"", True
         return transport._dataReceived(data)
 
 
@@ -62,3 +63,9 @@ def seconds_since_arrival(transport: Any) -> float:
     seconds, microseconds = _TIME.unpack(reader.ancillary[0][2])
     age: float = time.time() - seconds - microseconds / 1_000_000
     return age if 0 < age < _MAX_AGE_SECONDS else 0.0
+
+
+def was_reset(transport: Any) -> bool:
+    """Return whether the input has ended with a reset; see :func:`callfs.runtime.tcp.set_survives_reset`."""
+    reader = getattr(underlying_transport(transport), "doRead", None)
+    return isinstance(reader, _Reader) and reader.was_reset

@@ -13,6 +13,8 @@ from tests.support.full_node import wait_for_gauge
 from tests.support.waiting import eventually
 from tests.tiers import sized
 
+pytestmark = pytest.mark.tools
+
 SEGMENTS = 12
 RUNS_PER_LOAD = 5
 

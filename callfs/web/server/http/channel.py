@@ -30,7 +30,7 @@ from zope.interface import implementer
 
 from callfs.errors import BadRequest, CallFSError, RequestTimeout
 from callfs.fs.write.spec import MAX_COLLECTED_BYTES
-from callfs.runtime.arrivals import follow_arrivals, seconds_since_arrival
+from callfs.runtime.arrivals import follow_arrivals, seconds_since_arrival, was_reset
 from callfs.runtime.tcp import (
     buffered_bytes,
     has_peer_closed,
@@ -142,7 +142,9 @@ class Channel(ResponseWriter):
         """
         self._read_closed = True
         self._reading = False
-        if self._state is _BODY and self._exchange is not None:
+        if self._state is _BODY and was_reset(self.transport):
+            self.transport.abortConnection()
+        elif self._state is _BODY and self._exchange is not None:
             self._exchange.body_truncated()
             if self._end_grace():
                 self._exchange.start()
