@@ -24,6 +24,7 @@ def test_nested_keys(folder):
             "auth: {oidc: {issuer: 'http://[::1]', client_id: a}}\nserver: {page: false}",
             "auth.oidc.issuer: signing in",
         ),
+        ("auth: {oidc: {groups_filter: ['files-{a,b']}}", "auth.oidc.groups_filter"),
         ("limits: {max_link_expiry: 366d}", "limits.max_link_expiry: must be from 1s to 365d"),
         ("limits: {max_link_expiry: 500ms}", "limits.max_link_expiry: must be from 1s to 365d"),
     ],

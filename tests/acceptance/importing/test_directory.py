@@ -319,6 +319,13 @@ def test_files_and_directories_never_replace_each_other(node, admin, source, top
     assert local_files(source) == {"a/b/f": b"1", "c": b"2"}
 
 
+def test_patterns_from_a_file(node, admin, source, top, tmp_path):
+    write_tree(source, {"f": b"1", "id.key": b"2"})
+    (patterns := tmp_path / "patterns").write_text("*.{key,pem}\r\n")
+    importing(node, "--exclude-from", patterns, source, top)
+    assert remote_files(admin, top) == {"f": b"1"}
+
+
 def test_dry_run_and_exclude(node, admin, source, top):
     write_tree(source, {"d/f": b"1", "d/f.tmp": b"2", "cache/f": b"3"})
     (source / "link.tmp").symlink_to("d")
