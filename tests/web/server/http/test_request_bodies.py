@@ -554,7 +554,7 @@ class CutOffTests(SiteCase):
 
         await self.serve(behaviour)
         wire = Wire(self.address)
-        wire.send(b"POST /v1/files/f HTTP/1.1\r\nHost: h\r\nContent-Length: 5\r\n\r\n")  # a PUT is not cancelled
+        wire.send_request("POST", "/v1/files/x", {**KEY, "Content-Length": "5"})  # a PUT is not cancelled
         wire.send(b"hello")
         await begun
         wire.reset()
