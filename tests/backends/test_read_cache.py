@@ -303,6 +303,27 @@ class TestRequests:
             node.result(reading)
         bucket.release()
 
+    @pytest.mark.parametrize("fails", [False, True])
+    def test_readers_that_joined_an_unanswered_request_try_another(self, node, bucket, fails):
+        blob_id, bucket.held = bucket.add(CONTENT), []
+        first = Deferred.fromCoroutine(node.download(blob_id))
+        node.settle()
+        (unanswered,), bucket.held = bucket.held, None
+        others = [Deferred.fromCoroutine(node.download(blob_id, 0, BLOCK)) for _ in range(3)]
+        node.settle()
+        if fails:
+            unanswered.errback(PeerUnavailable("timed out"))
+        assert [node.result(each) for each in others] == [CONTENT[:BLOCK]] * 3
+        assert node.clock.seconds() < 5
+        assert len(bucket.requests) == 2
+        if fails:
+            with pytest.raises(PeerUnavailable):
+                node.result(first)
+        else:
+            unanswered.callback(None)
+            assert node.result(first) == CONTENT
+        node.settle()
+
     def test_a_closed_reader_joins_no_request(self, node, bucket):
         node.read(blob_id := bucket.add(CONTENT), 0, 2 * BLOCK)
         closed = node.result(node.backend.open(blob_id))

@@ -2,7 +2,7 @@
 The requests to the bucket, which the readers of a process share.
 
 A *fetch* is one request for consecutive blocks. It advances whenever any reader waits for one of them, so a paused
-download delays no other.
+download delays no other. If it stalls or fails, the readers that have joined it try another request.
 """
 
 from collections.abc import Awaitable, Callable
@@ -15,6 +15,7 @@ from twisted.python.failure import Failure
 from callfs.backends.interfaces import BlobDamaged, IBlobReader, IRangeReader
 from callfs.backends.read_cache.files import BLOCK_BYTES, Block, block_count
 from callfs.backends.read_cache.store import BlockStore
+from callfs.errors import PeerUnavailable
 from callfs.model import ByteRange
 from callfs.runtime.deferreds import Task
 
@@ -23,6 +24,9 @@ SHORT_FETCH_BLOCKS = 32
 The number of remaining blocks up to which an abandoned fetch is completed. The bucket has already sent most of them
 into the sockets' buffers, and charges for that.
 """
+
+STALL_SECONDS = 1.0
+"""The time without a new block after which the readers that have joined a fetch give up on it."""
 
 _BASE_WAIT_SECONDS = 0.1
 _WAIT_FRACTION = 0.05
@@ -39,6 +43,7 @@ class Fetch:
     :ivar position: the index of the next block.
     :ivar end: the index after the last block. It can decrease.
     :ivar readers: the number of readers that may still want blocks.
+    :ivar is_stalled: whether a reader has given up on it since its last block. No further one joins it then.
     """
 
     def __init__(
@@ -53,6 +58,7 @@ class Fetch:
         self.name = name
         self.position, self.end = blocks.start, blocks.stop
         self.readers = 0
+        self.is_stalled = False
         self._open_range = open_range
         self._store = store
         self._clock = clock
@@ -72,12 +78,36 @@ class Fetch:
         """Return whether another reader is waiting for a block."""
         return index in self._waiters.values()
 
-    def get(self, index: int) -> Deferred[Block]:
-        """Return a block for which :meth:`is_near` holds. Its content is empty if the object ends before it."""
+    def get(self, index: int, is_patient: bool) -> Deferred[Block]:
+        """
+        Return a block for which :meth:`is_near` holds. Its content is empty if the object ends before it.
+
+        :param is_patient: false to fail with ``PeerUnavailable`` if the fetch stalls.
+        """
         waiter: Deferred[Block] = Deferred(lambda cancelled: self._forget(cancelled))
         self._waiters[waiter] = index
         self._wake()
+        if not (is_patient or waiter.called):
+            self._watch(waiter)
         return waiter
+
+    def _watch(self, waiter: Deferred[Block]) -> None:
+        def check(position: int) -> None:
+            nonlocal timer
+            if self.position != position:
+                timer = self._clock.callLater(STALL_SECONDS, check, self.position)
+            else:
+                self.is_stalled = True
+                self._forget(waiter)
+                waiter.errback(PeerUnavailable("The bucket does not answer."))
+
+        def stop[T](result: T) -> T:
+            if timer.active():
+                timer.cancel()
+            return result
+
+        timer = self._clock.callLater(STALL_SECONDS, check, self.position)
+        waiter.addBoth(stop)
 
     def _forget(self, waiter: Deferred[Block]) -> None:
         self._waiters.pop(waiter, None)
@@ -122,7 +152,7 @@ class Fetch:
             allowed_seconds = _BASE_WAIT_SECONDS + _WAIT_FRACTION * (began_seconds - self._began_seconds)
             await self._store.put(self.name, index, block, allowed_seconds - self._waited_seconds)
             self._waited_seconds += self._clock.seconds() - began_seconds
-        self.position += 1
+        self.position, self.is_stalled = self.position + 1, False
         if self.position >= min(self.end, block_count(source.size)):
             self.close()
         for waiter, wanted in list(self._waiters.items()):
@@ -156,12 +186,15 @@ class Fetches:
 
     def find(self, name: str, index: int) -> Fetch | None:
         """Return the fetch that is about to receive a block, if there is one."""
-        return next((fetch for fetch in self._open.get(name, ()) if fetch.is_near(index)), None)
+        fetches = self._open.get(name, ())
+        return next((fetch for fetch in fetches if fetch.is_near(index) and not fetch.is_stalled), None)
 
     def start(self, name: str, start: int, end: int, open_range: OpenRange) -> Fetch:
         """Return a new fetch, for a block that :meth:`find` has none for."""
         others = self._open.setdefault(name, [])
         for other in others if self._store.is_filling else ():  # each block is then needed only once
+            if other.is_stalled:
+                continue
             if other.position > start:
                 end = min(end, other.position)
             else:

@@ -8,7 +8,7 @@ from callfs.backends.read_cache.fetches import SHORT_FETCH_BLOCKS, Fetch, Fetche
 from callfs.backends.read_cache.files import BLOCK_BYTES, Block, block_count
 from callfs.backends.read_cache.interfaces import blob_id_of
 from callfs.backends.read_cache.store import BlockStore
-from callfs.errors import PeerUnavailable
+from callfs.errors import PeerUnavailable, RetryableError
 from callfs.model import ByteRange
 from callfs.runtime.deferreds import Signal, returns_deferred
 from callfs.runtime.downloads import Suspension
@@ -38,6 +38,8 @@ class CacheReader:
         self._store = store
         self._fetches = fetches
         self._fetch: Fetch | None = None
+        self._own_fetch: Fetch | None = None
+        """The last fetch that this reader has started."""
         self._waiter: Deferred[Block] | None = None
         self._is_reading = False
         self._read_ended = Signal()
@@ -141,7 +143,7 @@ class CacheReader:
             end = block_count(self.size)
         return min(max(end, read_end), block_count(self.size))
 
-    async def _get(self, index: int, end: int) -> Block:
+    async def _get(self, index: int, end: int, is_retry: bool = False) -> Block:
         """Return a block from the cache, from a running fetch, or from a new one that ends by ``end``."""
         if (fetch := self._fetches.find(self._name, index)) is None:
             if end - index > SHORT_FETCH_BLOCKS and self._may_leave_early and self._store.is_filling:
@@ -155,8 +157,14 @@ class CacheReader:
             raise PeerUnavailable("The read was aborted.")
         if fetch is None:
             self._fetch_count += 1
-            fetch = self._fetches.start(self._name, index, end, self._open_range)
-        return await self._receive(fetch, index)
+            fetch = self._own_fetch = self._fetches.start(self._name, index, end, self._open_range)
+        is_last_try = is_retry or fetch is self._own_fetch
+        try:
+            return await self._receive(fetch, index, is_last_try)
+        except RetryableError:
+            if is_last_try or self._closed:
+                raise
+        return await self._get(index, end, is_retry=True)
 
     @property
     def _may_leave_early(self) -> bool:
@@ -166,12 +174,12 @@ class CacheReader:
         )
         return is_open_ended and self._fetch_count < len(_SEEK_BLOCKS)
 
-    async def _receive(self, fetch: Fetch, index: int) -> Block:
+    async def _receive(self, fetch: Fetch, index: int, is_patient: bool) -> Block:
         if fetch is not self._fetch:
             fetch.readers += 1
             self._leave_fetch(may_complete=True)
             self._fetch = fetch
-        is_shared, self._waiter = fetch.is_awaited(index), fetch.get(index)
+        is_shared, self._waiter = fetch.is_awaited(index), fetch.get(index, is_patient)
         try:
             block = await self._waiter
         except CancelledError:
