@@ -134,14 +134,14 @@ class Application:
 
     def check_parameters(self, entry: RouteEntry, method: str, given: Iterable[str], mutates: bool = False) -> None:
         """
-        Reject a mistaken query parameter in a mutating request. Read-only requests ignore such parameters.
+        Reject an unknown query parameter in a mutating request. Read-only requests ignore such parameters.
 
         :param given: the names of the request's query parameters.
         :param mutates: whether the request is mutating even though its method is safe.
         :raises callfs.errors.BadRequest: see :class:`callfs.web.query.ParameterCheck`.
         """
-        if mutates or method in MUTATING_METHODS:
-            self._check.reject_mistaken(entry.parameters, given)
+        if mutates or (method in MUTATING_METHODS and not entry.is_read):
+            self._check.reject_unknown(entry.parameters, given, entry.body is not None)
 
     def required_access(self, raw_path: str) -> Access:
         """
@@ -172,8 +172,7 @@ def _parameter_owners(table: Iterable[RouteEntry]) -> dict[str, list[str]]:
     owners: dict[str, list[str]] = {}
     for method, entry in requests:
         for parameter in entry.parameters:
-            if parameter.is_reserved:
-                owners.setdefault(parameter.name, []).append(f"{method} {entry.pattern}")
+            owners.setdefault(parameter.name, []).append(f"{method} {entry.pattern}")
     return owners
 
 

@@ -1,4 +1,4 @@
-"""Parsing and declaration of query parameters, and rejection of mistaken ones."""
+"""Parsing and declaration of query parameters, and rejection of unknown ones."""
 
 import difflib
 from collections.abc import Iterable, Mapping, Sequence
@@ -21,7 +21,8 @@ MUTATING_METHODS = frozenset(
 _MIN_SIMILARITY = 0.85
 """The typo threshold: ``copyform`` matches ``copy_from``, but ``node`` does not match ``mode``."""
 
-_MAX_COMPARED_NAMES = 50
+_OPTION_PREFIXES = ("x-callfs-", "x-oc-", "x-expected-")
+"""The names of write options that work only as headers."""
 
 LIST_SEPARATORS = {"tag": ",", "entry": "\0"}
 """The parameters that can be repeated, and the characters that join their values."""
@@ -33,15 +34,12 @@ class Parameter:
     A query parameter or a request header of a route.
 
     :param type: the msgspec type of its value, with any limits.
-    :param is_reserved: whether other routes reject the query parameter. They must keep ignoring common names, such
-        as the ``name`` that upload libraries add.
     :param default: the value if the parameter is absent.
     """
 
     name: str
     description: str
     type: Any = field(default=str, hash=False)
-    is_reserved: bool = True
     default: Any = None
 
     @cached_property
@@ -68,9 +66,19 @@ class Parameter:
         return text
 
 
+def is_label(name: str) -> bool:
+    """
+    Return whether a write in any front end ignores a parameter, because it cannot be an option.
+
+    Libraries add ``_`` to defeat caches. SDKs and proxies prefix their own names with ``x-``, as Amazon S3 allows.
+    """
+    name = name.lower()
+    return name == "_" or (name.startswith("x-") and not name.startswith(_OPTION_PREFIXES))
+
+
 class ParameterCheck:
     """
-    A check that rejects misplaced or misspelled parameters, which would otherwise be silently ignored.
+    A check that rejects the unknown parameters of a write, which would otherwise be silently ignored.
 
     :param owners: for each parameter name, the requests that accept it, such as ``DELETE /v1/files/{path}``.
     """
@@ -79,28 +87,29 @@ class ParameterCheck:
         self._owners = owners
         self._by_normalized_name = {_normalize(name): name for name in owners}
 
-    def reject_mistaken(self, accepted: Iterable[Parameter], given: Iterable[str]) -> None:
+    def reject_unknown(self, entry_parameters: Iterable[Parameter], given: Iterable[str], takes_json: bool) -> None:
         """
-        Check the parameter names of a request. A name that resembles no parameter of any route is ignored.
+        Check the parameter names of a request.
 
-        :param accepted: the parameters of the request's route.
-        :raises BadRequest: a parameter belongs to another route, or its name is close to a known one.
+        :param takes_json: whether the request's route has a JSON body, where the option may belong.
+        :raises BadRequest: a name is neither a parameter of the route nor a label.
         """
-        known = [parameter.name for parameter in accepted]
-        for position, name in enumerate(name for name in given if name not in known):
-            if name in self._owners:
-                mistake: str | None = f"it belongs to {' and '.join(self._owners[name][:3])}"
-            else:
-                # Each comparison takes 0.5 ms, and a generated URL can contain thousands of names.
-                mistake = self._suggestion(name, known) if position < _MAX_COMPARED_NAMES else None
-            if mistake is not None:
-                takes = f"it takes {', '.join(known)}" if known else "it takes none"
-                raise BadRequest(f"this request has no query parameter '{name[:64]}': {mistake}; {takes}")
+        known = [parameter.name for parameter in entry_parameters]
+        name = next((each for each in given if each not in known and not is_label(each)), None)
+        if name is None:
+            return
+        cause = self._likely_cause(name[:64], known)
+        takes = f"it takes {', '.join(known) or 'none'}" + (", and a JSON body" if takes_json else "")
+        raise BadRequest(f"this request has no query parameter '{name[:64]}'{cause and f': {cause}'}; {takes}")
 
-    def _suggestion(self, name: str, known: Sequence[str]) -> str | None:
+    def _likely_cause(self, name: str, known: Sequence[str]) -> str:
+        if name in self._owners:
+            return f"it belongs to {' and '.join(self._owners[name][:3])}"
+        if name.lower().startswith(_OPTION_PREFIXES):
+            return "send it as a header"
         found = difflib.get_close_matches(_normalize(name), self._by_normalized_name, 3, _MIN_SIMILARITY)
         names = [self._by_normalized_name[spelling] for spelling in found]
-        return f"did you mean {next((each for each in names if each in known), names[0])}?" if names else None
+        return f"did you mean {next((each for each in names if each in known), names[0])}?" if names else ""
 
 
 def _normalize(name: str) -> str:

@@ -120,6 +120,7 @@ class RouteEntry:
     :param hint: advice added to the error message when a client uses an unsupported method.
     :param long_poll: whether the route may wait for an event. Such a request is never logged as slow, and is
         canceled as soon as the client closes its side of the connection.
+    :param is_read: whether the route changes nothing despite its method, and so ignores unknown parameters.
     :param status: the status of a successful response, unless the handler builds the response itself.
     :param body: the type of the handler's ``body`` argument. It is optional if there is a ``default_body``.
     :param returns: the struct that the handler returns.
@@ -133,6 +134,7 @@ class RouteEntry:
     parameters: tuple[Parameter, ...] = ()
     hint: str = ""
     long_poll: bool = False
+    is_read: bool = False
     status: int = 200
     body: type[JsonBody] | None = None
     default_body: JsonBody | None = None
@@ -155,6 +157,7 @@ def route(
     parameters: tuple[Parameter, ...] = (),
     hint: str = "",
     long_poll: bool = False,
+    is_read: bool = False,
     is_listing: bool = False,
     action: str = "use this route",
     subject: str = "",
@@ -175,6 +178,7 @@ def route(
     :param parameters: the query parameters that the route accepts.
     :param hint: see :class:`RouteEntry`.
     :param long_poll: see :class:`RouteEntry`.
+    :param is_read: see :class:`RouteEntry`.
     :param is_listing: whether a large response may be compressed. It must contain no file content and no secret.
     :param action: with :attr:`Access.ADMIN`, the end of the message "only administrators may ...".
     :param subject: ``user`` or ``group`` if the capture ``{name}`` is one, which is then recorded for the logs.
@@ -196,6 +200,7 @@ def route(
             parameters,
             hint,
             long_poll,
+            is_read,
             status=204 if returns is None else status,
             body=None if body is None else body.annotation,
             default_body=body.default if body and body.default is not body.empty else None,

@@ -14,6 +14,7 @@ from callfs.web import write_options
 from tests.acceptance.conftest import DaemonShare, shown_on_failure
 from tests.support import copies, tus
 from tests.support.caller import REPLACE, Caller, attributes, open_file, write_file
+from tests.support.http import Client
 from tests.support.s3_api import RawS3, form_request, s3_client, s3_settings
 from tests.support.sftp import sftp_settings
 from tests.support.websocket import WebSocket, websocket_target
@@ -312,6 +313,49 @@ def test_range_must_not_declare_a_part(requests, kind, whole):
         assert not send({"Range": part})
     assert not requests.client.exists(requests.path)
     assert send({"Range": whole})
+
+
+@pytest.mark.parametrize("kind", [kind for kinds in REQUESTS.values() for kind in kinds if kind != "websocket"])
+def test_an_unknown_parameter_is_refused(requests, kind, monkeypatch):
+    def send(query):
+        def extended(target):
+            is_preparation = target == "/v1/links/generate"
+            return target if is_preparation else f"{target}{'&' if '?' in target else '?'}{query}"
+
+        def extending(owner, name, position):
+            def call(*arguments, original=getattr(owner, name), **options):
+                arguments = list(arguments)
+                arguments[position] = extended(arguments[position])
+                return original(*arguments, **options)
+
+            patch.setattr(owner, name, call)
+
+        with monkeypatch.context() as patch:
+            if kind.startswith("s3_"):
+                extending(RawS3, "send" if kind == "s3_form" else "__call__", 2)
+            else:
+                extending(Client, "request", 2)
+            return getattr(requests, kind)({})
+
+    for query in ("append=true", "ttl=5m", "X-CallFS-Readers=private"):
+        assert not send(query), query
+    assert not requests.client.exists(requests.path)
+    assert send("_=1&x-trace=2")
+
+
+def test_a_websocket_upload_refuses_an_unknown_parameter(requests):
+    for query, is_open in (("mode=upload&append=true", False), ("mode=download&t=1", True)):
+        with WebSocket(requests.client, websocket_target(requests.source, query), {}) as connection:
+            assert connection.open == is_open
+
+
+def test_the_password_form_of_a_link_ignores_tracking_parameters(requests):
+    for path, below in ((requests.source, ""), (requests.directory, "/source")):
+        order = f'{{"path": "{path}", "password": "a long password", "expiry_seconds": 60}}'.encode()
+        token = requests.client.request("POST", "/v1/links/generate", order).json()["token"]
+        with closing(requests.daemon.client(None)) as nobody:
+            target = f"/download/{token}{below}?fbclid=1&utm_source=mail&download=true"
+            assert nobody.request("POST", target, b"password=a+long+password").body == CONTENT
 
 
 def test_a_tus_request_must_not_contradict_its_offset(requests):

@@ -23,7 +23,7 @@ def check(method: str, *given: str) -> None:
         for parameter in entry.parameters:
             owners.setdefault(parameter.name, []).append(entry.pattern)
     (entry,) = [row for row in TABLE if row.pattern == "/v1/files/{path}" and method in row.methods]
-    ParameterCheck(owners).reject_mistaken(entry.parameters, given)
+    ParameterCheck(owners).reject_unknown(entry.parameters, given, False)
 
 
 @pytest.mark.parametrize(
@@ -55,16 +55,31 @@ def test_another_routes_parameter_is_refused(method: str, name: str) -> None:
         check(method, name)
 
 
-def test_others_are_passed_over() -> None:
-    """What clients and proxies add for themselves resembles nothing."""
-    check("PUT", "_", "t", "v", "token", "key", "node", "code", "side", "utm_source", "X-Amz-Date", "copy", "")
+@pytest.mark.parametrize("name", ["append", "ttl", "t", "token", "node", "utm_source", "chunk", "x"])
+def test_a_name_that_resembles_nothing_is_refused(name: str) -> None:
+    """The message guesses nothing, and lists the parameters."""
+    with pytest.raises(BadRequest, match=f"'{name}'; it takes overwrite, "):
+        check("PUT", "_", "overwrite", name)
+
+
+@pytest.mark.parametrize("name", ["X-CallFS-Readers", "x-oc-mtime", "X-Expected-Entity-Length"])
+def test_a_header_in_the_query_is_refused(name: str) -> None:
+    """Its prefix does not make it a label."""
+    with pytest.raises(BadRequest, match="send it as a header"):
+        check("PUT", name)
+
+
+def test_labels_are_passed_over() -> None:
+    """Clients and proxies add them for themselves."""
+    check("PUT", "_", "x-id", "X-Amz-Date")
 
 
 def test_a_url_full_of_names_takes_no_time() -> None:
     """As many near misses as a URL has room for don't hold up other requests."""
     names = [f"recu{number:03}sive" for number in range(800)]
     before = time.process_time()
-    check("PUT", *names)
+    with pytest.raises(BadRequest):
+        check("PUT", *names)
     assert time.process_time() - before < 0.5
 
 
@@ -77,6 +92,9 @@ class TestRoutes(RouteCase):
         for method, query in (
             ("PUT", "copyfrom=/b"),
             ("PUT", "recursive=true"),
+            ("PUT", "append=true"),
+            ("PUT", "ttl=5m"),
+            ("DELETE", "dry_run=true"),
             ("POST", "overwrite=true&copy_from=/b"),
             ("PATCH", "copy_from=/b"),
             ("DELETE", "overwrite=true"),
@@ -88,7 +106,7 @@ class TestRoutes(RouteCase):
         link = await self.send("POST", "/v1/links/generate?download=true", {"path": "/a", "expiry_seconds": 5})
         assert "it takes none" in link.json()["message"]
         assert (await self.get("/a", "copyfrom=/b&recursive=true&x=y")).body == b"old"
-        assert (await self.send("PUT", "/v1/files/a?x=y", b"new")).status == 200
+        assert (await self.send("PUT", "/v1/files/a?x-label=y", b"new")).status == 200
 
 
 def test_the_websockets_parameters_are_known() -> None:

@@ -10,10 +10,12 @@ from callfs.jobs.redundancy import lost_files
 from callfs.storage.context import StorageContext
 from callfs.web.bodies import JsonBody
 from callfs.web.messages import Request, Response
+from callfs.web.query import Parameter
 from callfs.web.responses import NO_STORE, json_response
 from callfs.web.routing import Access, route
 
 _BASE = "/v1/internal/repair"
+_ID = Parameter("id", "The ID of the file.")
 _Key = Annotated[str, msgspec.Meta(pattern=r"^[!-~]*\Z", max_length=4096)]
 
 
@@ -46,10 +48,10 @@ class RepairResource:
         """List a page of the lost files."""
         return _respond(request, await lost_files.list_lost(self._context, body.after))
 
-    @route(router, f"{_BASE}/content", methods=("POST",), access=Access.INTERNAL)
+    @route(router, f"{_BASE}/content", methods=("POST",), access=Access.INTERNAL, parameters=(_ID,))
     async def content(self, request: Request) -> Response:
         """Heal the file whose ID is in the query. The body must have the file's SHA-256."""
-        inode_id = request.query("id") or ""
+        inode_id = _ID.of(request) or ""
         if not (inode_id and inode_id.isascii() and inode_id.isprintable()):
             raise BadRequest("id must be the ID of a file")
         await lost_files.supply(self._context, inode_id, aiter(request.body))

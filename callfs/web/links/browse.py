@@ -56,7 +56,6 @@ _OFFSET = Parameter(
     "offset",
     "The number of entries that a page for browsers skips.",
     Annotated[int, Meta(ge=0, le=MAX_LIMIT)],
-    False,
     0,
 )
 PARAMETERS = (
@@ -133,7 +132,7 @@ class BrowseResource:
         """
         return await self._gate.serve(request, self._serve)
 
-    @route(router, PATTERN, methods=("POST",), access=Access.PUBLIC, parameters=PARAMETERS)
+    @route(router, PATTERN, methods=("POST",), access=Access.PUBLIC, parameters=PARAMETERS, is_read=True)
     @Operation(
         "unlockBelowLink",
         "links",

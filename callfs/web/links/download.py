@@ -89,7 +89,8 @@ class DownloadResource:
         """
         return await self._gate.serve(request, self._serve)
 
-    @route(router, PATTERN, methods=("POST",), access=Access.PUBLIC)
+    # The form is posted to the URL of its page, with whatever a newsletter or social network has appended.
+    @route(router, PATTERN, methods=("POST",), access=Access.PUBLIC, is_read=True)
     @Operation(
         "unlockLink",
         "links",

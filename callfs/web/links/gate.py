@@ -36,15 +36,13 @@ from callfs.web.ui.ordering import Ordering
 
 HTML = "text/html"
 NO_STORE = {"Cache-Control": "no-store"}
-_SORT = Parameter(
-    "sort", "The order of a directory's page for browsers.", Literal["name", "size", "mtime"], False, "name"
-)
-_ORDER = Parameter("order", "The direction of that order.", Literal["asc", "desc"], False, "asc")
+_SORT = Parameter("sort", "The order of a directory's page for browsers.", Literal["name", "size", "mtime"], "name")
+_ORDER = Parameter("order", "The direction of that order.", Literal["asc", "desc"], "asc")
 READ_PARAMETERS = (
     Parameter("download", "Return the file instead of the landing page, even to a browser."),
     *THUMBNAIL_PARAMETERS,
-    Parameter("embedded", "Return the file for a player or an image on a page.", bool, is_reserved=False),
-    Parameter("preview", "Show pictures and players on the page.", bool, is_reserved=False),
+    Parameter("embedded", "Return the file for a player or an image on a page.", bool),
+    Parameter("preview", "Show pictures and players on the page.", bool),
     _SORT,
     _ORDER,
 )

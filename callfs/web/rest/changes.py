@@ -26,7 +26,6 @@ _WAIT = Parameter(
     "wait",
     "The number of seconds to wait if there is no change yet.",
     Annotated[float, documented(minimum=0, maximum=MAX_WAIT_SECONDS, default=0)],
-    is_reserved=False,
 )
 _LIMIT = Parameter(
     "limit", "The maximum number of changes.", Annotated[int, Meta(ge=1, le=MAX_CHANGES)], default=MAX_CHANGES
@@ -37,7 +36,6 @@ _RESCAN = Parameter(
     "that the store was restored or replaced, or went back in time. Send it with every request, because it extends "
     "the cursors.",
     bool,
-    is_reserved=False,
 )
 _SECONDS = re.compile(r"[0-9]{1,3}(\.[0-9]{1,20})?")
 

@@ -71,9 +71,6 @@ class EraseResource:
         anything is destroyed. It can be repeated, and succeeds for a path that does not exist. The path must not
         end with a slash.
         """
-        # Ignoring an option such as dry_run would destroy more than the client intends.
-        if request.parameters:
-            raise BadRequest("this request takes no query parameters")
         if request.directory_expected and request.path != ROOT:
             raise BadRequest(
                 "the path must end with a name, not with a slash or '.', so that an empty name cannot erase "

@@ -22,10 +22,10 @@ from callfs.web.schemas import DateTime, LevelName, documented
 from callfs.web.semantics.dates import rfc3339
 
 _MAX_SUBJECTS = 2 * MAX_GRANTS_PER_DIRECTORY
-_USER = Parameter("user", "Report this user's level instead of your own. It requires manage.", is_reserved=False)
-_SHARED_WITH = Parameter("user", "List another user's directories. For administrators only.", is_reserved=False)
-_LINKS = Parameter("links", "false: do not look up the links.", bool, is_reserved=False, default=True)
-_COPY_TO = Parameter("copy_to", "Report whether a copy at this path would be private.", is_reserved=False)
+_USER = Parameter("user", "Report this user's level instead of your own. It requires manage.")
+_SHARED_WITH = Parameter("user", "List another user's directories. For administrators only.")
+_LINKS = Parameter("links", "false: do not look up the links.", bool, default=True)
+_COPY_TO = Parameter("copy_to", "Report whether a copy at this path would be private.")
 _AnyLevel = Annotated[str, documented(enum=[level.label for level in Level])]
 
 

@@ -45,30 +45,26 @@ _KINDS = {kind.value: kind for kind in HISTORY_KINDS}
 
 _RECURSIVE = Parameter("recursive", "Include the items that were below the path.", bool)
 _VERSION = Parameter(
-    "version", "Select one item of the path.", Annotated[str, documented(pattern="^[0-9a-f]{24}$")], False
+    "version", "Select one item of the path.", Annotated[str, documented(pattern="^[0-9a-f]{24}$")]
 )
 _DOWNLOAD = Parameter("download", "With version: adds Content-Disposition: attachment.", bool)
-_KIND = Parameter("kind", f"List only these comma-separated kinds: {', '.join(_KINDS)}.", is_reserved=False)
+_KIND = Parameter("kind", f"List only these comma-separated kinds: {', '.join(_KINDS)}.")
 _ORDER = Parameter(
-    "order", "With recursive: by path (the default), or all items newest first.", Literal["path", "newest"], False
+    "order", "With recursive: by path (the default), or all items newest first.", Literal["path", "newest"]
 )
-_TO = Parameter("to", "Required. An RFC 3339 time or UTC date in the past.", is_reserved=False)
-_DRY_RUN = Parameter("dry_run", "Change nothing, and report the steps.", bool, is_reserved=False)
-_RENAMES = Parameter("renames", "Also undo the renames and moves within the path.", bool, is_reserved=False)
-_ONLY_USER = Parameter("user", "Undo only this user's changes, including the renames.", is_reserved=False)
-_ONLY_KEY = Parameter("key", "Likewise for the key or session with this ID, even a revoked one.", is_reserved=False)
-_TRASH_NEW = Parameter(
-    "trash_new", "With user or key: move the files that only they wrote to the trash.", bool, is_reserved=False
-)
-_SINCE = Parameter("to", "Count only the changes after this RFC 3339 time or UTC date.", is_reserved=False)
-_AFTER = Parameter("after", "Required. Count the changes after this RFC 3339 time or UTC date.", is_reserved=False)
-_UNTIL = Parameter("until", "Required. Count them up to and including this time.", is_reserved=False)
-_BY_USER = Parameter("user", "Count only this user's changes.", is_reserved=False)
-_PURGED_CURSOR = Parameter("purged_cursor", "List only the next page of the losses.", is_reserved=False)
-_USER = Parameter(
-    "user", "List only this user's grants and links. Only administrators can name others.", is_reserved=False
-)
-_SUBJECT = Parameter("subject", "Required. user:NAME, group:NAME or anyone.", is_reserved=False)
+_TO = Parameter("to", "Required. An RFC 3339 time or UTC date in the past.")
+_DRY_RUN = Parameter("dry_run", "Change nothing, and report the steps.", bool)
+_RENAMES = Parameter("renames", "Also undo the renames and moves within the path.", bool)
+_ONLY_USER = Parameter("user", "Undo only this user's changes, including the renames.")
+_ONLY_KEY = Parameter("key", "Likewise for the key or session with this ID, even a revoked one.")
+_TRASH_NEW = Parameter("trash_new", "With user or key: move the files that only they wrote to the trash.", bool)
+_SINCE = Parameter("to", "Count only the changes after this RFC 3339 time or UTC date.")
+_AFTER = Parameter("after", "Required. Count the changes after this RFC 3339 time or UTC date.")
+_UNTIL = Parameter("until", "Required. Count them up to and including this time.")
+_BY_USER = Parameter("user", "Count only this user's changes.")
+_PURGED_CURSOR = Parameter("purged_cursor", "List only the next page of the losses.")
+_USER = Parameter("user", "List only this user's grants and links. Only administrators can name others.")
+_SUBJECT = Parameter("subject", "Required. user:NAME, group:NAME or anyone.")
 _READ_PARAMETERS = (
     _VERSION,
     _DOWNLOAD,
@@ -84,7 +80,6 @@ _WITH_VERSIONS = Parameter(
     "with_versions",
     "With the version of a deleted entry: also its files' earlier versions.",
     bool,
-    is_reserved=False,
 )
 _PURGE_PARAMETERS = (_VERSION, _WITH_VERSIONS, _RECURSIVE, CURSOR)
 _ROLLBACK_PARAMETERS = (_TO, _DRY_RUN, _RENAMES, _ONLY_USER, _ONLY_KEY, _TRASH_NEW, CURSOR)
@@ -325,10 +320,6 @@ class RollbackPage(Struct):
     newer_changed: Count | UnsetType = UNSET
 
 
-def _reject_query(request: Request) -> None:
-    _reject_unknown(request, (), "send version, destination and overwrite in a JSON body")
-
-
 class HistoryResource:
     """
     The routes that list, read, restore and purge retained items.
@@ -429,7 +420,7 @@ class HistoryResource:
         opened = OpenFile(_uncacheable(opened.inode), opened.reader)
         return download.get_response(request, opened, self._instance_id, disposition=disposition)
 
-    @route(router, _PATTERN, methods=("POST",), precheck=_reject_query, headers={})
+    @route(router, _PATTERN, methods=("POST",), headers={})
     @Operation("restore", "history", errors=(403, 404, 409, 423, 504, 507), captures=_FORMER_PATH)
     async def restore(self, request: Request, body: Restore = Restore()) -> Restored:
         """
@@ -638,15 +629,8 @@ def _uncacheable(file: Inode) -> Inode:
     return replace(file, headers={**(file.headers or {}), "cache-control": "no-store"})
 
 
-def _reject_unknown(request: Request, accepted: Sequence[Parameter], advice: str) -> None:
-    """Reject every other parameter. Ignoring one could restore or destroy more than the client intends."""
-    for unknown in request.parameters.keys() - {parameter.name for parameter in accepted}:
-        raise BadRequest(f"this request has no query parameter '{unknown[:64]}'; {advice}")
-
-
 async def _check_query_only(request: Request, accepted: Sequence[Parameter]) -> None:
     advice = f"it takes the query parameters {', '.join(parameter.name for parameter in accepted)}"
-    _reject_unknown(request, accepted, advice)
     await reject_body(request, f"this request must not have a body; {advice}")
 
 

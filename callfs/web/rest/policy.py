@@ -27,7 +27,7 @@ from callfs.web.routing import Access, Operation, route
 from callfs.web.schemas import Count, DateTime, documented
 from callfs.web.semantics.dates import rfc3339
 
-_DRY_RUN = Parameter("dry_run", "Change nothing, and estimate the space that the change needs.", bool, False)
+_DRY_RUN = Parameter("dry_run", "Change nothing, and estimate the space that the change needs.", bool)
 _EXPLICIT = "explicit"
 _PARTS = ["storage", "history", "quota", "child_quota", "others_may_create"]
 _Zones = Annotated[int, documented(minimum=0, maximum=MAX_SURVIVE)]

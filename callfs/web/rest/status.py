@@ -17,9 +17,7 @@ from callfs.web.semantics.dates import rfc3339
 
 _VERDICTS = " ".join(f"{verdict}: {summary}" for verdict, summary in SUMMARIES.items())
 _CODES = " ".join(f"{code}: {code.meaning}" for code in Code)
-_CACHED = Parameter(
-    "cached", "Accept the node's latest assessment, which is up to 90 seconds old.", bool, is_reserved=False
-)
+_CACHED = Parameter("cached", "Accept the node's latest assessment, which is up to 90 seconds old.", bool)
 
 
 class Finding(Struct):

@@ -22,7 +22,7 @@ from callfs.web.rest.files.cursors import CURSOR, DEFAULT_LIMIT, LIMIT, next_cur
 from callfs.web.routing import Access, Operation, route
 from callfs.web.schemas import any_of, documented
 
-_HISTORY = Parameter("history", "false leaves out the history, which is faster.", bool, False, default=True)
+_HISTORY = Parameter("history", "false leaves out the history, which is faster.", bool, default=True)
 _Limit = Annotated[int, documented(minimum=0, maximum=MAX_LIMIT)]
 _Accuracy = Annotated[
     Accuracy,

@@ -7,6 +7,7 @@ answer. A write accepts only the harmless ones. Otherwise ``DELETE /bucket?unkno
 
 from collections.abc import Mapping
 
+from callfs.web.query import is_label
 from callfs.web.s3.errors import S3Error, invalid_argument, not_implemented
 from callfs.web.semantics.representation import header_value
 
@@ -68,7 +69,7 @@ def is_harmless(name: str, is_form: bool = False) -> bool:
     """Return whether a parameter cannot make a write mean another operation. A form's URL has no headers."""
     name = name.lower()
     is_header = name in _ATTRIBUTES or name in _CHECKS
-    return name.startswith(("x-", "response-")) or name == "_" or (is_header and not is_form)
+    return is_label(name) or name.startswith("response-") or (is_header and not is_form)
 
 
 def with_copied_headers(headers: Mapping[str, str], query: Mapping[str, str], is_signed: bool) -> Mapping[str, str]:

@@ -19,7 +19,7 @@ from callfs.web.ui.assets import INDEX_FILE, PageFile, is_version, version
 HTML = "text/html"
 _NOT_FOUND_MESSAGE = "no resource at this URL; file paths begin with /v1/files/"
 _CALLBACK = tuple(
-    Parameter(name, "Added by the OpenID Connect provider.", is_reserved=False)
+    Parameter(name, "Added by the OpenID Connect provider.")
     for name in (
         "code",
         "state",

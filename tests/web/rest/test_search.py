@@ -76,8 +76,10 @@ class TestUserAttributes(RouteCase):
         assert answer.body == b"x"
         assert answer.headers.keys().isdisjoint(SHOWN)
 
-    async def test_other_routes_still_ignore_the_names_of_filters(self):
-        assert (await self.send("PUT", "/v1/files/f?name=f&type=text&tag=1&wait=1", b"x")).status == 201
+    async def test_a_write_refuses_the_names_of_filters(self):
+        for query in ("name=f", "type=text", "tag=1"):
+            answer = await self.send("PUT", f"/v1/files/f?{query}", b"x")
+            assert (answer.status, "GET /v1/search" in answer.json()["message"]) == (400, True)
 
 
 class TestSearch(RouteCase):

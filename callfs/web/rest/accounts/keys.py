@@ -28,7 +28,7 @@ from callfs.web.schemas import DateTime, LevelName
 from callfs.web.semantics.dates import rfc3339
 
 _BASE_URL = re.compile(r"https?://[\w.:\[\]-]+(/[\w.~%!$&'()*+,;=:@/-]*)?", re.ASCII)
-_USER = Parameter("user", "List this user's keys instead. For administrators only.", is_reserved=False)
+_USER = Parameter("user", "List this user's keys instead. For administrators only.")
 
 
 class KeyOrder(JsonBody, frozen=True):

@@ -81,8 +81,8 @@ def _is_shared(inode: Inode) -> bool:
 DEFAULT_DEPTH = 100
 MAX_DEPTH = 1000
 
-ACTIONS = Parameter("actions", "Add the actions that the caller is permitted to take.", bool, is_reserved=False)
-_DETAILS = Parameter("details", "Add the checksum, tags and other attributes of each file.", bool, False)
+ACTIONS = Parameter("actions", "Add the actions that the caller is permitted to take.", bool)
+_DETAILS = Parameter("details", "Add the checksum, tags and other attributes of each file.", bool)
 _RECURSIVE = Parameter("recursive", "List all descendants instead of only the direct children.", bool)
 _MAX_DEPTH = Parameter(
     "max_depth",

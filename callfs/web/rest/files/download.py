@@ -37,7 +37,6 @@ FILENAME = Parameter(
     "filename",
     "With download: the name to save it under. The default is the stored name, or else that of the path. "
     "A token ignores this parameter, and has the claim filename instead.",
-    is_reserved=False,
 )
 
 

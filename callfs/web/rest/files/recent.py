@@ -21,7 +21,6 @@ _OTHER_HOMES = Parameter(
     "other_homes",
     "false: omit the files in other users' homes that you can read only as an administrator.",
     bool,
-    is_reserved=False,
     default=True,
 )
 

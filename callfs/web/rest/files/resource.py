@@ -69,7 +69,6 @@ READ_PARAMETERS = (
         "entry",
         "With archive: include only these files and subdirectories. Their paths are relative to the directory.",
         list[str],
-        is_reserved=False,
     ),
     *THUMBNAIL_PARAMETERS,
     Parameter("manifest", "Return the shard manifest of an erasure-coded file; 400 for any other file.", bool),
@@ -78,7 +77,6 @@ SHARE = Parameter(
     "share",
     "With copy_from: give a new copy the readers of its directory, unless the source's own mode is private.",
     bool,
-    is_reserved=False,
 )
 CREATE_PARAMETERS = (
     Parameter("copy_from", "The path of a file to copy the content from. The request must have no body."),
@@ -340,7 +338,6 @@ class FileResource:
                 "permanent",
                 "Bypass the trash, and delete the versions too. It requires manage.",
                 bool,
-                is_reserved=False,
             ),
         ),
     )

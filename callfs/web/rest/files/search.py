@@ -1,6 +1,5 @@
 """Search below a directory, ``/v1/search/{path}``."""
 
-from functools import partial
 from typing import Annotated, Literal
 
 from klein import Klein
@@ -26,22 +25,21 @@ from callfs.web.schemas import Cursor
 from callfs.web.semantics.representation import Entry, entry
 
 _Size = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
-_filter = partial(Parameter, is_reserved=False)
 _MAX_TERMS = 32
-_QUERY = _filter(
+_QUERY = Parameter(
     "query",
     "Words and quoted phrases that the path must all contain, at least one of them in the name. "
     "Case, accents and order are ignored.",
 )
-_WORDS = _filter("words", "Words that the name must all contain. Case, accents and order are ignored.")
-_NAME = _filter("name", "A pattern for the whole name, with {a,b}, [...], * and ?. Case is ignored.")
-_IGNORE_ACCENTS = _filter("ignore_accents", "Whether name also ignores accents.", bool)
-_TYPE = _filter("type", "The type of the entries.", Literal["file", "directory"])
-_MIN_SIZE = _filter("min_size", "Only files of at least this many bytes.", _Size)
-_MAX_SIZE = _filter("max_size", "Only files of at most this many bytes.", _Size)
-_AFTER = _filter("modified_after", "Only entries modified at or after this RFC 3339 time or UTC date.")
-_BEFORE = _filter("modified_before", "Only entries modified before this RFC 3339 time or UTC date.")
-_TAG = _filter("tag", "Only files with all of these comma-separated tags, each as KEY or KEY=VALUE.")
+_WORDS = Parameter("words", "Words that the name must all contain. Case, accents and order are ignored.")
+_NAME = Parameter("name", "A pattern for the whole name, with {a,b}, [...], * and ?. Case is ignored.")
+_IGNORE_ACCENTS = Parameter("ignore_accents", "Whether name also ignores accents.", bool)
+_TYPE = Parameter("type", "The type of the entries.", Literal["file", "directory"])
+_MIN_SIZE = Parameter("min_size", "Only files of at least this many bytes.", _Size)
+_MAX_SIZE = Parameter("max_size", "Only files of at most this many bytes.", _Size)
+_AFTER = Parameter("modified_after", "Only entries modified at or after this RFC 3339 time or UTC date.")
+_BEFORE = Parameter("modified_before", "Only entries modified before this RFC 3339 time or UTC date.")
+_TAG = Parameter("tag", "Only files with all of these comma-separated tags, each as KEY or KEY=VALUE.")
 _FILTERS = (_QUERY, _WORDS, _NAME, _IGNORE_ACCENTS, _TYPE, _MIN_SIZE, _MAX_SIZE, _AFTER, _BEFORE, _TAG)
 PARAMETERS = (*_FILTERS, ACTIONS, LIMIT, CURSOR)
 _NAMES = [parameter.name for parameter in PARAMETERS]

@@ -22,10 +22,9 @@ THUMBNAIL = Parameter(
     "thumbnail",
     "Return a thumbnail of an image or PDF, whose longer side has at most this many pixels, or a square tile.",
     Annotated[int, documented(enum=list(SIZES))] | Literal["square"],
-    is_reserved=False,
 )
-_FIT = Parameter("fit", "With thumbnail: crop it to a square.", Literal["square"], is_reserved=False)
-_FORMAT = Parameter("format", "With thumbnail: encode it as WebP.", Literal["webp"], is_reserved=False)
+_FIT = Parameter("fit", "With thumbnail: crop it to a square.", Literal["square"])
+_FORMAT = Parameter("format", "With thumbnail: encode it as WebP.", Literal["webp"])
 THUMBNAIL_PARAMETERS = (THUMBNAIL, _FIT, _FORMAT)
 _SIZES = {str(size): size for size in SIZES} | {SQUARE: SMALL}
 _EXTENSIONS = {"image/jpeg": ".jpg", "image/webp": ".webp"}

@@ -375,7 +375,7 @@ class AccessEventTests(SiteCase):
         head = {"Content-Length": "5"}
 
         def client(wire: Wire) -> Answer:
-            wire.send_request("PUT", "/v1/files/a%20b/./c?token=secret", {**KEY, **head})
+            wire.send_request("PUT", "/v1/files/a%20b/./c?x-token=secret", {**KEY, **head})
             wire.send(b"hello")
             return wire.read_answer()
 
