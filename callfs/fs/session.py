@@ -163,19 +163,20 @@ class Session(msgspec.Struct, frozen=True):
         return must_be_private_below(self._context, top, source, path, version_of)
 
     def copy(
-        self, request: Replacement, shallow: bool = False, readers: Intent | None = None
+        self, request: Replacement, shallow: bool = False, readers: Intent | None = None, mtime: int | None = None
     ) -> Operation[Written]:
         """
         Copy a file, or a directory and its contents. The copy is as private as the source and as what it replaces.
 
         :param shallow: whether to copy a directory without its contents.
         :param readers: the request's intent, by default ``source``.
+        :param mtime: the modification time of the copy, if it is a file.
         :raises callfs.errors.PermissionDenied: the principal cannot read all of the directory. Nothing was copied.
         """
         source = live.LiveEntry(
             self._context, request.source, CopyReaders.of(request.source.path, readers or Intent.SOURCE)
         )
-        return live.copy(source, self.principal, request, CopyOptions(shallow=shallow, is_save=True))
+        return live.copy(source, self.principal, request, CopyOptions(shallow=shallow, is_save=True, mtime=mtime))
 
     def create_directory(
         self,

@@ -151,6 +151,12 @@ class WriteOptions:
             for advice, options in refuses.items()
             for option in options
         }
+        self._refused_parameters = {
+            _PLACEMENT_NAMES[option.name.lower()]: advice
+            for advice, options in refuses.items()
+            for option in options
+            if option in PLACEMENT
+        }
         self._names = frozenset((*self._refusals, *(option.name.lower() for option in honors)))
 
     def parse(self, headers: Mapping[str, str], parameters: Mapping[str, str] = _NO_PARAMETERS) -> WriteSpec:
@@ -171,6 +177,9 @@ class WriteOptions:
             refusal = self._refusals.get(_METADATA_PREFIX if name.startswith(_METADATA_PREFIX) else name)
             if refusal is not None and value.strip():
                 raise BadRequest(refusal)
+        for name in parameters:
+            if name in self._refused_parameters:
+                raise BadRequest(f"the parameter {name} isn't supported here: {self._refused_parameters[name]}")
         spec = _specification(given, parameters if PLACEMENT[0] in self.honors else _NO_PARAMETERS)
         if "x-callfs-readers" not in given or READERS[0] not in self.honors:
             return spec
@@ -197,6 +206,11 @@ class WriteOptions:
 
 _WHOLE_FILE = {"send the whole file": RANGE}  # RFC 9110, section 14.5: a part must not be stored as the whole
 _OWNCLOUD = {"it belongs to ownCloud's dialect of WebDAV": OC_MTIME}
+_NOT_FOR_DIRECTORIES = {
+    "a directory can't have tags or user metadata; send them only with files": TAGS,
+    "send it only with files, or set the directory's policy": PLACEMENT,
+}
+_PLACED_BY_POLICY = {"the policy of its directory places a copy": PLACEMENT}
 _NO_BODY = {"they describe the request's own body, which is not the file": CHECKS}
 
 FILE = WriteOptions(
@@ -216,8 +230,8 @@ COPY = WriteOptions(
 )
 DIRECTORY = WriteOptions(
     honors=CONDITIONS + IF_PRIVATE + MODE + READERS,
-    refuses={"a directory can't have tags or user metadata": TAGS, "it applies only to files": MTIME},
-    ignores=_NO_BODY | _OWNCLOUD | {"a directory has no content": RANGE + TYPE + STORED + PLACEMENT},
+    refuses=_NOT_FOR_DIRECTORIES | {"it applies only to files": MTIME},
+    ignores=_NO_BODY | _OWNCLOUD | {"a directory has no content": RANGE + TYPE + STORED},
 )
 TUS = WriteOptions(
     honors=CONDITIONS + IF_PRIVATE + DIGESTS + MD5 + TAGS + MODE + READERS + MTIME + PLACEMENT,
@@ -249,29 +263,23 @@ WEBDAV_FILE = WriteOptions(
     refuses=_WHOLE_FILE,
 )
 WEBDAV_DIRECTORY = WriteOptions(
-    honors=IF_PRIVATE + MODE + READERS,
+    honors=IF_PRIVATE + MODE + READERS + MTIME + OC_MTIME,
     native=CONDITIONS,
-    ignores=_NO_BODY
-    | {
-        "a directory has no content": RANGE + TYPE + STORED,
-        "clients that add these to every request would be unable to upload": TAGS + MTIME + OC_MTIME + PLACEMENT,
-    },
+    refuses=_NOT_FOR_DIRECTORIES,
+    ignores=_NO_BODY | {"a directory has no content": RANGE + TYPE + STORED},
 )
 WEBDAV_COPY = WriteOptions(
     is_copy=True,
-    honors=READERS,
+    honors=READERS + MTIME + OC_MTIME,
     native=CONDITIONS,
     refuses={
         "a copy has the whole content of its source": RANGE,
         "copy with copy_from instead": IF_PRIVATE,
         "a copy has the tags and user metadata of its source; change them with PATCH": TAGS,
         "a copy can't be given a mode; to make it private, send X-CallFS-Readers: private": MODE,
+        **_PLACED_BY_POLICY,
     },
-    ignores=_NO_BODY
-    | {
-        "a copy has those of its source, and clients send them unasked": TYPE + STORED,
-        "clients that add these to every request would be unable to copy": MTIME + OC_MTIME + PLACEMENT,
-    },
+    ignores=_NO_BODY | {"a copy has those of its source, and clients send them unasked": TYPE + STORED},
 )
 BACKGROUND_COPY = WriteOptions(
     is_copy=True,
@@ -279,7 +287,7 @@ BACKGROUND_COPY = WriteOptions(
     refuses={
         "a copy of several entries has no conditions; copy one file with copy_from": CONDITIONS + IF_PRIVATE,
         "a copy has the content and attributes of its source": RANGE + TAGS + MODE + MTIME,
-        "the policy of its directory places a copy": PLACEMENT,
+        **_PLACED_BY_POLICY,
     },
     ignores=_NO_BODY | _OWNCLOUD | {"they describe the request, not the files": TYPE + STORED},
 )

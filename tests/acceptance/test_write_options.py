@@ -2,6 +2,7 @@
 
 import base64
 import hashlib
+import json
 import secrets
 from contextlib import closing
 from dataclasses import dataclass, field
@@ -343,6 +344,26 @@ def test_an_unknown_parameter_is_refused(requests, kind, monkeypatch):
     assert send("_=1&x-trace=2")
 
 
+def test_a_new_directory_refuses_a_placement_in_the_query(requests):
+    answer = requests.client.post(f"{requests.path}/", query="backend=localfs")
+    assert (answer.status, "policy" in answer.json()["message"]) == (400, True)
+    assert not requests.client.exists(requests.path)
+
+
+@pytest.mark.parametrize("replaced", [None, "file", "directory"])
+@pytest.mark.parametrize("is_directory", [False, True])
+def test_a_webdav_copy_gets_the_requested_time(requests, is_directory, replaced):
+    client, path = requests.client, f"{requests.bucket}/copy"
+    if replaced:
+        client.stored(path if replaced == "file" else f"{path}/old")
+    source = requests.directory if is_directory else requests.source
+    answer = client.request(
+        "COPY", f"/dav{source}", None, {"Destination": f"/dav{path}", "X-OC-Mtime": "1000000000"}
+    )
+    assert answer["X-OC-Mtime"] == "accepted"
+    assert client.head(path)["X-CallFS-MTime"] == MODIFIED["X-CallFS-MTime"]
+
+
 def test_a_websocket_upload_refuses_an_unknown_parameter(requests):
     for query, is_open in (("mode=upload&append=true", False), ("mode=download&t=1", True)):
         with WebSocket(requests.client, websocket_target(requests.source, query), {}) as connection:
@@ -351,7 +372,8 @@ def test_a_websocket_upload_refuses_an_unknown_parameter(requests):
 
 def test_the_password_form_of_a_link_ignores_tracking_parameters(requests):
     for path, below in ((requests.source, ""), (requests.directory, "/source")):
-        order = f'{{"path": "{path}", "password": "a long password", "expiry_seconds": 60}}'.encode()
+        terms = {"path": path, "kind": "download", "password": "a long password", "expiry_seconds": 60}
+        order = json.dumps(terms).encode()
         token = requests.client.request("POST", "/v1/links/generate", order).json()["token"]
         with closing(requests.daemon.client(None)) as nobody:
             target = f"/download/{token}{below}?fbclid=1&utm_source=mail&download=true"

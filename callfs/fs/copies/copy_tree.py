@@ -97,6 +97,7 @@ class CopyOptions:
 
     :param shallow: whether to copy a directory without its contents.
     :param is_save: whether the copy of a single file can be part of an editor's save.
+    :param mtime: the modification time of the copy of a single file. By default, it is the time of the copy.
     :param skips: whether to skip a descendant that cannot be copied. Otherwise its error stops the copy.
     :param jobs: the number of entries that are copied concurrently. By default, it depends on their sizes.
     :param progress: receives the results.
@@ -105,6 +106,7 @@ class CopyOptions:
 
     shallow: bool = False
     is_save: bool = False
+    mtime: int | None = None
     skips: bool = False
     jobs: int | None = None
     progress: Progress = field(default_factory=Progress)
@@ -329,7 +331,8 @@ class TreeCopier:
                 raise FileAlreadyExists(f"{path} already exists", existing_path=path) from None
             self._directories[original.path] = _Directory(path, copy.id, is_covered or is_private(copy.mode))
         else:
-            spec = WriteSpec(create_only=True, preconditions=conditions)
+            mtime = self._options.mtime if original is self._top else None
+            spec = WriteSpec(create_only=True, preconditions=conditions, mtime=mtime)
             if self._options.is_save and path == self._destination:
                 spec = replace(spec, save_began=self._context.now())
             copy = (await original.write(principal, path, spec, is_covered)).inode

@@ -110,7 +110,8 @@ async def _overwrite(
     """Write the source's content to a file, which keeps its placement, links and locks."""
     path = request.destination
     must_exist = replace(request.of_destination, if_match=request.of_destination.if_match or ("*",))
-    written = await source.write(principal, path, WriteSpec(preconditions=must_exist), is_covered=False)
+    spec = WriteSpec(preconditions=must_exist, mtime=options.mtime)
+    written = await source.write(principal, path, spec, is_covered=False)
     options.progress.add_file(written.inode)
     if is_private(written.inode.mode):
         options.progress.add_private(path, written.was_closed)

@@ -25,7 +25,10 @@ from callfs.errors import (
 from callfs.fs.failed_replacements import is_rclone
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.types import MoveRequest, Replacement
+from callfs.fs.write.spec import WriteSpec
+from callfs.metadata.commands import AttributeChanges, Written
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
+from callfs.model import Inode, Preconditions
 from callfs.web import write_options
 from callfs.web.bodies import has_empty_body
 from callfs.web.messages import Request, Response
@@ -119,10 +122,7 @@ class WebdavResource:
         except NotAFile:
             raise MethodNotAllowed("the path is a directory", ("PROPFIND", "DELETE", "MOVE", "COPY")) from None
         inode = written.inode
-        accepted = (
-            {"X-OC-Mtime": "accepted"} if inode.mtime == parse_unix_time(request.header("x-oc-mtime")) else {}
-        )
-        accepted |= readers_header(spec.outcome(written))
+        accepted = _mtime_confirmation(request, inode) | readers_header(spec.outcome(written))
         return Response(
             status=201 if written.created else 204, headers=validators(inode) | tolerance_header(inode) | accepted
         )
@@ -156,8 +156,24 @@ class WebdavResource:
             spec = await write_options.WEBDAV_DIRECTORY.read(request, session, path, conditions.target)
             written = await session.create_directory(path, spec.preconditions, spec.mode, spec.readers)
             if written.created:
-                return Response(status=201, headers=readers_header(spec.outcome(written)))
+                return await self._complete(request, 201, spec, written, conditions)
         raise MethodNotAllowed("the path already exists", ("PROPFIND", "DELETE", "MOVE", "COPY"))
+
+    async def _complete(
+        self, request: Request, status: int, spec: WriteSpec, written: Written, conditions: Conditions
+    ) -> Response:
+        """Finish MKCOL or COPY. Unlike a file, a directory cannot be created with a modification time."""
+        inode = written.inode
+        if inode.is_directory and spec.mtime is not None:
+            session = self._filesystem.session(request.principal)
+            tokens = Preconditions(lock_tokens=conditions.target.lock_tokens)
+            try:
+                inode = await session.set_attributes(inode.path, AttributeChanges(mtime=spec.mtime), tokens)
+            except PermissionDenied as error:
+                error.message += "; the directory was created with the current time"
+                raise
+        accepted = _mtime_confirmation(request, inode) | readers_header(spec.outcome(written))
+        return Response(status=status, headers=accepted)
 
     @route(router, PATTERN, methods=("MOVE",))
     async def move(self, request: Request) -> Response:
@@ -198,8 +214,9 @@ class WebdavResource:
             await session.move(move)
             return Response(status=status)
         spec = write_options.WEBDAV_COPY.parse(request.headers)
-        written = await self._filesystem.session(request.principal).copy(replacement, depth == "0", spec.readers)
-        return Response(status=status, headers=readers_header(spec.outcome(written)))
+        session = self._filesystem.session(request.principal)
+        written = await session.copy(replacement, depth == "0", spec.readers, spec.mtime)
+        return await self._complete(request, status, spec, written, conditions)
 
     @route(router, PATTERN, methods=("PROPPATCH",))
     async def proppatch(self, request: Request) -> Response:
@@ -215,6 +232,11 @@ class WebdavResource:
             check_preconditions(inode, conditions.target)
         url = self._base_path + headers.PREFIX + listing.href(inode)
         return listing.multistatus(proppatch_response(url, outcomes).encode())
+
+
+def _mtime_confirmation(request: Request, inode: Inode) -> dict[str, str]:
+    """Return the header that tells an ownCloud client not to set the time in another request."""
+    return {"X-OC-Mtime": "accepted"} if inode.mtime == parse_unix_time(request.header("x-oc-mtime")) else {}
 
 
 def _is_from_rclone(request: Request) -> bool:
