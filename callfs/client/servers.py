@@ -19,6 +19,7 @@ from callfs.client.errors import InvalidLogin
 from callfs.migrations.logins import convert_ca_file
 from callfs.runtime.portable import local_os, user_directory
 from callfs.runtime.tls_client import client_context
+from callfs.runtime.variables import describe_leftover
 
 DEFAULT_NAME = "default"
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]*")
@@ -130,7 +131,11 @@ def find_server(name: str, environ: Mapping[str, str]) -> Server:
         key = clean_key(environ.get("CALLFS_CLIENT_KEY", ""))
         if not key:
             raise InvalidLogin("CALLFS_CLIENT_URL is set but CALLFS_CLIENT_KEY is not; set it to your API key")
-        return Server(url, key, environ.get("CALLFS_CLIENT_CA_FILE") or None)
+        url, ca_file = url.strip(), environ.get("CALLFS_CLIENT_CA_FILE", "")
+        for suffix, value in (("URL", url), ("KEY", key), ("CA_FILE", ca_file)):
+            if cause := describe_leftover(value):
+                raise InvalidLogin(f"the value of CALLFS_CLIENT_{suffix} {cause}; correct the variable")
+        return Server(url, key, ca_file or None)
     servers = load(store_path(environ))
     if not servers and name:
         raise InvalidLogin(f"unknown server {name}; add it with 'callfs login --name {name} URL'")

@@ -6,6 +6,7 @@ returns the parsed value or reports which values are allowed.
 """
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import partial
 from typing import Any, NoReturn, TypeGuard
 
@@ -19,6 +20,7 @@ from callfs.config.sources import (
     describe_value,
     reject,
 )
+from callfs.runtime.variables import describe_leftover
 
 
 class ValueType:
@@ -40,7 +42,24 @@ class ValueType:
         """Resolve a file reference and convert raw text, returning a plain value."""
         if is_file_reference(value):
             value = _content(key, value["file"], origin, self.secret)
+        elif isinstance(value, RawText) and not value.from_file:
+            self._reject_leftover(key, value.text, origin)
         return self.from_text(key, value, origin) if isinstance(value, RawText) else value
+
+    def _reject_leftover(self, key: str, text: str, origin: Origin) -> None:
+        """Reject a variable that has quotes around it, or whitespace that this type does not discard."""
+        if (cause := describe_leftover(text)) is None:
+            return
+        if describe_leftover(text.strip()) is None:
+            with suppress(ConfigurationError):
+                as_given, stripped = (
+                    self.check(key, self.from_text(key, RawText(each), origin), origin)
+                    for each in (text, text.strip())
+                )
+                if as_given == stripped:
+                    return
+        advice = "correct the variable, or if that is intended, put the value in the configuration file"
+        raise ConfigurationError([Problem(key, f"the value {cause}: {advice}", str(origin))])
 
     def from_text(self, key: str, raw: RawText, origin: Origin) -> object:
         """Convert text from the environment or a file to a plain value. By default, the text is returned as is."""
@@ -70,6 +89,8 @@ def is_file_reference(value: object) -> TypeGuard[dict[str, str | RawText]]:
 
 def _content(key: str, path: str | RawText, origin: Origin, secret: bool) -> RawText:
     name = path.text if isinstance(path, RawText) else path
+    if isinstance(path, RawText) and (cause := describe_leftover(name)):
+        raise ConfigurationError([Problem(key, f"the path of its file {cause}: correct the variable", str(origin))])
     # Someone may have entered the secret itself instead of the path of its file.
     shown = "its file" if secret and "/" not in name else f"the file {describe_value(name)[5:]}"
     try:

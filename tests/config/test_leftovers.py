@@ -1,0 +1,74 @@
+"""Variables with the quotes, spaces and carriage returns that an environment file keeps."""
+
+import pytest
+
+from callfs.client.servers import InvalidLogin, find_server
+from tests.config.support import Folder
+
+SECRET = "a-secret-that-is-long-enough"
+FORMS = [
+    ("{} ", "ends with a space"),
+    ("{}\t", "ends with a space"),
+    ("{}\u00a0", "ends with a space"),
+    (" {}", "starts with a space"),
+    ("{}\r", "carriage return"),
+    ("{}\n", "line break"),
+    ('"{}"', "quotes"),
+    ("'{}'", "quotes"),
+    ("\u201c{}\u201d", "quotes"),
+]
+
+
+@pytest.mark.parametrize(("form", "cause"), FORMS)
+@pytest.mark.parametrize(
+    ("variable", "value"),
+    [
+        ("CALLFS_BACKEND__LOCALFS_ROOT_PATH", "/mnt/disk"),
+        ("CALLFS_METADATA_STORE__SQLITE_PATH", "/mnt/disk/db"),
+        ("CALLFS_METADATA_STORE__REDIS_PASSWORD", SECRET),
+        ("CALLFS_ROOT_PASSWORD", SECRET),
+        ("CALLFS_ROOT_PASSWORD_FILE", "/run/secret"),
+        ("CALLFS_LOG__LEVEL", "info"),
+    ],
+)
+def test_the_problem_names_the_variable_and_the_cause(folder: Folder, variable, value, form, cause):
+    user = {"CALLFS_ROOT_USER": "app"} if variable.startswith("CALLFS_ROOT") else {}
+    problem = folder.problem(**user, **{variable: form.format(value)})
+    assert cause in problem
+    assert problem.endswith(f"(environment {variable})")
+    assert SECRET not in problem
+
+
+@pytest.mark.parametrize(
+    ("variable", "value"),
+    [
+        ("CALLFS_SERVER__CORS_ORIGINS", '"https://a.example,https://b.example"'),
+        ("CALLFS_AUTH__API_KEYS", f'{SECRET},"{SECRET}2"'),
+        ("CALLFS_AUTH__API_KEY_USERS__BOB", f'"{SECRET}"'),
+        ("CALLFS_INSTANCE_DISCOVERY__PEER_ENDPOINTS", """'{"a": "http://a"}'"""),
+    ],
+)
+def test_quotes_in_lists_and_maps(folder: Folder, variable, value):
+    assert "quotes" in folder.problem(**{variable: value})
+
+
+def test_whitespace_that_changes_nothing_is_accepted(folder: Folder):
+    config = folder.load(CALLFS_ERASURE__ENABLED="true\r", CALLFS_BUCKETS="one, two ").config
+    assert (config.erasure.enabled, config.s3.buckets) == (True, ("one", "two"))
+
+
+def test_files_can_hold_such_a_value(folder: Folder):
+    secret = folder.write("secret", f'"{SECRET}"\n')
+    settings = "backend: {localfs_root_path: '/mnt/disk '}"
+    config = folder.load(settings, CALLFS_ROOT_USER="app", CALLFS_ROOT_PASSWORD_FILE=str(secret)).config
+    assert str(config.backend.localfs_root_path) == "/mnt/disk "
+    assert config.auth.root_password.reveal() == f'"{SECRET}"'
+
+
+def test_the_variables_of_a_client():
+    environ = {"CALLFS_CLIENT_URL": "http://a\r", "CALLFS_CLIENT_KEY": "key\r"}
+    server = find_server("", environ)
+    assert (server.url, server.key) == ("http://a", "key")
+    for variable in (*environ, "CALLFS_CLIENT_CA_FILE"):
+        with pytest.raises(InvalidLogin, match=f"{variable} includes the quotes"):
+            find_server("", environ | {variable: '"value"'})
