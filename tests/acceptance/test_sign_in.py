@@ -474,6 +474,19 @@ def test_admission_and_the_group_filter(provider, start_daemon):
         assert (refused.status, setting in refused.json()["message"]) == (403, True), change
 
 
+def test_client_roles_of_keycloak(provider, start_daemon):
+    node = start_daemon(settings(provider, create_users=True, groups_claim="resource_access.callfs.roles"))
+
+    def groups(**claims):
+        session = through(provider, node, preferred_username="kim", **claims).json()["key"]
+        return call(node, "GET", "me", session).json()["groups"]
+
+    assert groups(resource_access={"callfs": {"roles": ["editors"]}}) == ["oidc:editors"]
+    assert "resource_access.callfs.roles of" not in node.log_text()
+    assert groups(resource_access={"other": {"roles": ["editors"]}}) == []
+    eventually(lambda: "resource_access.callfs.roles of" in node.log_text())
+
+
 def test_state_binds_the_browser(node, provider):
     own, other = (call(node, "POST", "oidc/start").json() for _ in range(2))
     callback = provider.authorize(own["url"], sub="s", preferred_username="sam")

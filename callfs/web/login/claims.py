@@ -14,6 +14,35 @@ USER_INFO_FAILED = "callfs:user_info_failed"
 """The claim that is added if UserInfo was unavailable, so that the absence of other claims proves nothing."""
 
 
+_MISSING = object()
+_MAX_LOGGED_NAMES = 40
+
+
+def _find(claims: Claims, name: str) -> object:
+    """
+    Return a claim by its name or by a dotted path, or ``_MISSING``.
+
+    Names can contain dots themselves, as Auth0's URLs and Keycloak's client IDs do.
+    """
+    if name in claims:
+        return claims[name]
+    for outer, inner in claims.items():
+        is_on_path = isinstance(inner, dict) and name.startswith(f"{outer}.")
+        if is_on_path and (found := _find(inner, name[len(outer) + 1 :])) is not _MISSING:
+            return found
+    return _MISSING
+
+
+def _has(claims: Claims, name: str) -> bool:
+    return _find(claims, name) is not _MISSING
+
+
+def text_claim(claims: Claims, name: str) -> str:
+    """Return the claim with this name or dotted path, or an empty string unless it is text."""
+    found = _find(claims, name)
+    return found if isinstance(found, str) else ""
+
+
 def is_complete(claims: Claims, settings: OidcConfig) -> bool:
     """Return whether an ID token has every claim that the settings use."""
     used = (
@@ -22,7 +51,7 @@ def is_complete(claims: Claims, settings: OidcConfig) -> bool:
         ("email", settings.allowed_domains),
         ("email_verified", settings.allowed_domains or (settings.create_users and settings.name_claim == "email")),
     )
-    return all(name in claims for name, is_used in used if is_used)
+    return all(_has(claims, name) for name, is_used in used if is_used)
 
 
 def with_user_info(claims: Claims, info: Claims) -> dict[str, Any]:
@@ -33,10 +62,20 @@ def with_user_info(claims: Claims, info: Claims) -> dict[str, Any]:
     """
     if info.get("sub") != claims["sub"]:
         raise AuthenticationFailed("the identity provider's UserInfo response describes another person")
-    merged = {**info, **claims}
+    merged = _merged(claims, info)
     if claims.get("email") != info.get("email"):  # the flag applies only to the address that came with it
         merged["email_verified"] = (claims if "email" in claims else info).get("email_verified")
     return merged
+
+
+def _merged(claims: Claims, info: Claims) -> dict[str, Any]:
+    """Merge nested claims too, because a path can begin in the ID token and end only in UserInfo."""
+    nested = {
+        name: _merged(claim, info[name])
+        for name, claim in claims.items()
+        if isinstance(claim, dict) and isinstance(info.get(name), dict)
+    }
+    return {**info, **claims, **nested}
 
 
 def require_known(claims: Claims, name: str) -> None:
@@ -45,7 +84,7 @@ def require_known(claims: Claims, name: str) -> None:
 
     :raises ServiceUnavailable: the claim may be in UserInfo, which has failed.
     """
-    if name not in claims and USER_INFO_FAILED in claims:
+    if not _has(claims, name) and USER_INFO_FAILED in claims:
         raise ServiceUnavailable(
             f"the ID token lacks the claim {name}, and the identity provider's UserInfo endpoint failed; the "
             "server's log has the reason. To use only the ID token, set auth.oidc.userinfo to false",
@@ -100,7 +139,37 @@ def groups_of(claims: Claims, settings: OidcConfig) -> list[str]:
     ]
 
 
+def groups_problem(claims: Claims, settings: OidcConfig) -> str | None:
+    """Return why the groups claim is not usable, if the settings use it. The text has no values of claims."""
+    if not (settings.groups_filter or settings.allowed_groups):
+        return None
+    claim = _find(claims, settings.groups_claim)
+    if claim is _MISSING or claim is None:
+        names = [name[:100] for name in sorted(claims) if name != USER_INFO_FAILED]
+        return f"is missing; the provider sent {', '.join(names[:_MAX_LOGGED_NAMES])}"
+    if not all(isinstance(each, str) for each in _entries(claim)):
+        return "is neither a name, nor a list of names, nor an object whose keys are the names"
+    return None
+
+
 def _claimed_groups(claims: Claims, settings: OidcConfig) -> list[str]:
-    """Return the names in the groups claim, which is a list or one name."""
-    claim = claims.get(settings.groups_claim)
-    return [each for each in (claim if isinstance(claim, list) else [claim]) if isinstance(each, str)]
+    """Return the names in the groups claim."""
+    return [each for each in _entries(_find(claims, settings.groups_claim)) if isinstance(each, str)]
+
+
+def _entries(claim: object) -> list[Any]:
+    """Return the entries of a groups claim. Those that are not text have an unexpected shape."""
+    if isinstance(claim, dict) and all(map(_is_role_value, claim.values())):
+        return [name for name, value in claim.items() if value is not False]
+    return claim if isinstance(claim, list) else [claim]
+
+
+def _is_role_value(value: object) -> bool:
+    """
+    Return whether an object's key with this value is a role: a flag, or Zitadel's map of organizations.
+
+    The keys of Keycloak's ``realm_access`` and ``resource_access`` are not, and must not become groups.
+    """
+    if isinstance(value, dict):
+        return bool(value) and all(isinstance(each, str) for each in value.values())
+    return isinstance(value, bool)

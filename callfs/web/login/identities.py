@@ -6,13 +6,23 @@ from contextlib import suppress
 from typing import Any
 
 from msgspec.structs import replace
+from twisted.logger import Logger
 
 from callfs.config.schema import OidcConfig
 from callfs.errors import BadRequest, Conflict, PermissionDenied
 from callfs.fs.accounts.groups import with_groups
 from callfs.fs.filesystem import Filesystem
 from callfs.metadata.accounts import Identity, User, check_name, is_oidc_group
-from callfs.web.login.claims import check_admitted, groups_of, require_known, require_known_groups
+from callfs.web.login.claims import (
+    check_admitted,
+    groups_of,
+    groups_problem,
+    require_known,
+    require_known_groups,
+    text_claim,
+)
+
+_log = Logger()
 
 
 def with_claimed_groups(name: str, user: User, claimed: list[str]) -> User:
@@ -39,6 +49,16 @@ class Identities:
         :raises PermissionDenied: the person is not admitted, or has no user and none can be created.
         :raises Conflict: the user would be in too many groups.
         """
+        if problem := groups_problem(claims, settings):
+            _log.warn(
+                "the claim {claim} of {subject} {problem}. If this person has groups, correct "
+                "auth.oidc.groups_claim or the provider's settings. To use no groups, set auth.oidc.groups_filter "
+                "to []",
+                event="oidc_groups_unusable",
+                claim=settings.groups_claim,
+                subject=claims["sub"],
+                problem=problem,
+            )
         check_admitted(claims, settings)
         identity, groups = Identity(issuer, claims["sub"]), groups_of(claims, settings)
         display_name = self._display_name(claims)
@@ -50,7 +70,7 @@ class Identities:
             if settings.name_claim == "email" and claims.get("email_verified") in (False, "false"):
                 raise _unknown(identity, "the identity provider has not verified your e-mail address")
             name = await self._create(
-                identity, claims.get(settings.name_claim), settings.name_claim, groups, display_name
+                identity, text_claim(claims, settings.name_claim), settings.name_claim, groups, display_name
             )
         user = await self._users.record(name)
 
@@ -76,11 +96,8 @@ class Identities:
                 return self._accounts.display_names.parse(claimed)
         return ""
 
-    async def _create(
-        self, identity: Identity, name: object, claim: str, groups: list[str], display_name: str
-    ) -> str:
+    async def _create(self, identity: Identity, name: str, claim: str, groups: list[str], display_name: str) -> str:
         """Create a restricted user, and return their name."""
-        name = name if isinstance(name, str) else ""
         try:
             check_name("user", name)
         except BadRequest as error:
