@@ -185,8 +185,8 @@ def validate() -> None:
     if problems := check_urls(loaded.config.notifications.urls):
         click.echo("\n".join(problems), err=True)
         sys.exit(USAGE_STATUS)
-    if loaded.unit_mistakes:
-        click.echo("A new store and a reload refuse these values; correct their units first.", err=True)
+    if loaded.mistakes:
+        click.echo("A new store and a reload refuse these values; correct them first.", err=True)
     click.echo("Configuration is valid")
     click.echo(render_config(loaded.config), nl=False)
 

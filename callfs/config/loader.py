@@ -10,7 +10,7 @@ from callfs.config.budget import budget_doubts, divide
 from callfs.config.environment import SHORT_NAMES, read_environment
 from callfs.config.files import DEFAULT_FILE_NAMES, SYSTEM_FILE, Note, find_file, read_file, read_text, read_value
 from callfs.config.merge import assemble, flatten_tree, with_implied
-from callfs.config.rules import rule_problems, rule_warnings, unsupported_options
+from callfs.config.rules import contradictions, rule_problems, rule_warnings, unsupported_options
 from callfs.config.scalars import FilePath
 from callfs.config.schema import VALUE_TYPES, Config
 from callfs.config.sources import ConfigurationError, Origin, Problem, RawText, RawValue, UnreadableFile
@@ -32,8 +32,8 @@ class LoadedConfig:
     :param inputs: all files whose content or absence determined the result.
     :param doubts: warnings about valid values that do not fit this machine. They never make a check fail.
     :param conversions: the notes of :mod:`callfs.migrations.config`. They never make a check fail either.
-    :param unit_mistakes: the ``warnings`` about values that probably lack or mistake their unit. A node refuses to
-        start a new store with them.
+    :param mistakes: the ``warnings`` about values that probably lack or mistake their unit, and about settings that
+        cannot mean what they say. A node refuses to start a new store with them.
     """
 
     config: Config
@@ -43,7 +43,7 @@ class LoadedConfig:
     inputs: tuple[Path, ...] = ()
     doubts: tuple[str, ...] = ()
     conversions: tuple[str, ...] = ()
-    unit_mistakes: tuple[str, ...] = ()
+    mistakes: tuple[str, ...] = ()
 
     @property
     def all_warnings(self) -> tuple[str, ...]:
@@ -98,7 +98,7 @@ def load(
     config, implied = with_implied(config, sources)
     sources |= implied
     inputs += _required_files(config).values()
-    mistakes = (*_doubts(values), *surviving_doubts(unconverted))
+    mistakes = (*_doubts(values), *surviving_doubts(unconverted), *contradictions(config))
     warnings = (*environment.warnings, *rule_warnings(config, implied), *mistakes)
     budget = divide(config, usable_cores(), usable_memory())
     doubts = tuple(budget_doubts(config, budget, memory_limit()))

@@ -110,6 +110,20 @@ def rule_warnings(config: Config, implied: Container[str]) -> list[str]:
     return [*warnings, *unused_option_warnings(config, implied)]
 
 
+def contradictions(config: Config) -> Iterator[str]:
+    """Yield a warning for each setting that describes a cluster, if this node's metadata cannot be shared."""
+    if config.metadata_store.type != "sqlite" or config.raft_metadata:
+        return
+    own = {config.instance_discovery.instance_id, config.raft_node_id}
+    for key in ("instance_discovery.peer_endpoints", "raft.peers"):
+        if attrgetter(key)(config).keys() - own:
+            yield (
+                f"{key}: names other nodes, but with metadata_store.type: sqlite each node is a separate server. "
+                "Remove the setting. For a cluster, run 'callfs cluster init' (with --convert if the node has "
+                "data), or give all nodes one PostgreSQL or Redis store"
+            )
+
+
 def _may_have_key(config: Config, user: str) -> bool:
     if _NUMBERED_USER.fullmatch(user):
         return bool(config.auth.api_keys)  # only the metadata store knows their numbers

@@ -227,7 +227,7 @@ class NodeService(Service):
         await self._start_raft()
         await self._retry_until_available(lambda: self._identity_checks.open_store(expected_id))
         if expected_id is None:
-            await self._retry_until_available(self._refuse_unit_mistakes)
+            await self._retry_until_available(self._refuse_mistakes)
         self._node.locks.start()
         await self._retry_until_available(node.clock_watch.note_last_run)
         await self._retry_until_available(self._identity_checks.verify_data_directory)
@@ -256,11 +256,11 @@ class NodeService(Service):
         await self._become_ready()
 
     @returns_deferred
-    async def _refuse_unit_mistakes(self) -> None:
-        """Refuse them for a store that no node has used. A used one must survive an upgrade, and gets an alarm."""
-        mistakes, store = self._loaded.unit_mistakes, self._node.store
+    async def _refuse_mistakes(self) -> None:
+        """Refuse mistaken settings for a new store. A used one must survive an upgrade, and gets an alarm."""
+        mistakes, store = self._loaded.mistakes, self._node.store
         if mistakes and store.was_empty and not await store.instances():
-            raise StartupError(f"a setting probably has the wrong unit. {'. '.join(mistakes)}")
+            raise StartupError(f"a setting is probably a mistake. {'. '.join(mistakes)}")
 
     async def _become_ready(self) -> None:
         """
@@ -526,7 +526,7 @@ class NodeService(Service):
     async def _reload_configuration(self) -> None:
         try:
             loaded = self._reload()
-            if mistakes := [each for each in loaded.unit_mistakes if each not in self._loaded.unit_mistakes]:
+            if mistakes := [each for each in loaded.mistakes if each not in self._loaded.mistakes]:
                 raise StartupError("; ".join(mistakes))
             self._node.encryption.check_reload(loaded.config)
             # Any other reload needs no metadata, so that keys can be changed during an outage.

@@ -18,7 +18,7 @@ from callfs.errors import PeerUnavailable, StartupError
 from callfs.jobs.bucket.trial import hold_after_trial
 from callfs.metadata.commands import RegisterInstance
 from callfs.metadata.go_server import GoServerDatabase
-from callfs.metadata.interfaces import WrongStore
+from callfs.metadata.interfaces import SWITCHED_TO_RAFT_ADVICE, WrongStore
 from callfs.model import S3Placement
 from callfs.runtime.deferreds import returns_deferred, with_timeout
 from callfs.runtime.file_status import exists, is_file
@@ -104,9 +104,9 @@ class IdentityChecks:
             return
         raise StartupError(
             f"this node's files belong to the metadata store {store_id}, but {raft.data_dir} is new, and with "
-            "raft.bootstrap: true the node would form another cluster. Correct raft.data_dir or restore it. If "
-            "other members have the metadata, set raft.bootstrap to false, remove this node from the cluster, "
-            "and let it rejoin"
+            f"raft.bootstrap: true the node would form another cluster. {SWITCHED_TO_RAFT_ADVICE}. Otherwise "
+            "correct raft.data_dir or restore it. If other members have the metadata, set raft.bootstrap to false, "
+            "remove this node from the cluster, and let it rejoin"
         )
 
     def _refuse_unmounted_disk(self) -> None:

@@ -336,6 +336,12 @@ class StoreUnusable(StartupError):
     """Raised when the store is corrupt, belongs to another program, or has a later format."""
 
 
+SWITCHED_TO_RAFT_ADVICE = (
+    "If this node has used another kind of store until now, restore that setting, and migrate with 'callfs cluster "
+    "init --convert', or with 'callfs metadata export' and 'callfs metadata import'"
+)
+
+
 class WrongStore(StoreUnusable):
     """
     Raised when the node's files belong to a different store. Nothing was written to the configured store.

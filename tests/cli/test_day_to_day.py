@@ -181,6 +181,33 @@ def test_a_new_store_refuses_a_probably_wrong_unit(tmp_path: Path) -> None:
         assert node.client().put("/file", b"content").status == 201
 
 
+def test_sqlite_with_peers_is_refused_until_the_store_is_used(tmp_path: Path) -> None:
+    node, discovery = Daemon(tmp_path), "instance_discovery"
+    peers, mistake = {discovery: {"peer_endpoints": {"node-2": "http://127.0.0.1:1"}}}, "is a separate server"
+    node.write_config(peers)
+    status, said = node.refuses_to_start()
+    assert (bool(status), mistake in said) == (True, True)
+    del node.settings[discovery]["peer_endpoints"]
+    node.write_config()
+    with closing(node.start()):
+        node.write_config(peers)
+        node.restart()
+        findings = node.client("carol").request("GET", "/v1/status").json()["findings"]
+        assert [each["severity"] for each in findings if mistake in str(each)] == ["warning"]
+
+
+def test_a_used_node_that_is_switched_to_raft_names_the_migration(tmp_path: Path) -> None:
+    node = Daemon(tmp_path)
+    node.start().close()
+    raft = {"bootstrap": True, "bind_addr": f"127.0.0.1:{free_port()}"}
+    node.write_config({"metadata_store": {"type": "raft"}, "raft": raft})
+    assert "callfs cluster init --convert" in node.refuses_to_start()[1]
+
+
+def test_an_upload_that_asks_for_disabled_erasure_coding_names_the_setting(daemon: Daemon) -> None:
+    assert "erasure.enabled" in daemon.client().put("/coded", b"content", "erasure=true").json()["message"]
+
+
 def test_doctor_with_a_certificate_of_ones_own(tmp_path: Path) -> None:
     """A node alone needs no authority that others know."""
     daemon = Daemon(tmp_path, secure=True)

@@ -353,11 +353,22 @@ def test_admin_without_a_key_warns(folder: Folder) -> None:
 
 
 @pytest.mark.parametrize(
+    "peers", ["instance_discovery: {peer_endpoints: {NODE: 'http://10.0.0.2'}}", "raft: {peers: {NODE: 'b:7000'}}"]
+)
+def test_sqlite_contradicts_other_nodes(folder: Folder, peers: str) -> None:
+    """The node itself may be listed, and so may others if the store is shared."""
+    (mistake,) = folder.load(peers.replace("NODE", "node-2")).mistakes
+    assert "callfs cluster init" in mistake
+    assert folder.load(peers.replace("NODE", "callfs-instance-1")).mistakes == ()
+    assert folder.load(peers.replace("NODE", "node-2"), CALLFS_METADATA_STORE__TYPE="redis").mistakes == ()
+
+
+@pytest.mark.parametrize(
     "neighbours",
     [
         "metadata_store: {type: raft}",
         "dlm: {type: redis}",
-        "instance_discovery: {peer_endpoints: {node-2: 'http://10.0.0.2:8443'}}",
+        "metadata_store: {type: redis}\ninstance_discovery: {peer_endpoints: {node-2: 'http://10.0.0.2:8443'}}",
     ],
 )
 def test_url_for_others_warns(folder: Folder, neighbours: str) -> None:
@@ -389,7 +400,8 @@ IDLE_STORES = ["metadata_store.dsn", "metadata_store.pool_size", "metadata_store
 )
 def test_idle_keys_warn(folder: Folder, text: str, idle: list[str]) -> None:
     """A key that has no effect with what else was chosen is a warning, which says when it would have one."""
-    warnings = folder.load(text).warnings
+    loaded = folder.load(text)
+    warnings = [each for each in loaded.warnings if each not in loaded.mistakes]
     assert [warning.partition(": has no effect unless ")[0] for warning in warnings] == idle
 
 

@@ -90,5 +90,5 @@ def test_the_former_period_of_a_new_store_still_reaches_the_root(folder, value, 
 
 
 def test_the_former_period_of_a_new_store_needs_its_unit_too(folder):
-    (mistake,) = folder.load("metadata_store: {initial_keep: 6m}").unit_mistakes
+    (mistake,) = folder.load("metadata_store: {initial_keep: 6m}").mistakes
     assert mistake.startswith("metadata_store.initial_keep: 6m means minutes")

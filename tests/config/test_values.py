@@ -429,7 +429,7 @@ def test_a_doubtful_retention_is_kept_with_a_warning(folder, value, seconds, war
     in_file = folder.load(f"limits: {{max_retention: {value}}}")
     for loaded in (in_file, folder.load("{}", CALLFS_LIMITS__MAX_RETENTION=value)):
         assert loaded.config.limits.max_retention == seconds
-        found = [each.partition(";")[0] for each in loaded.unit_mistakes]
+        found = [each.partition(";")[0] for each in loaded.mistakes]
         assert [each.partition(",")[0] for each in found] == [f"limits.max_retention: {warning}"] * bool(warning)
 
 
@@ -481,7 +481,7 @@ def test_sizes_as_people_type_them(folder):
     bucket = "s3_bucket_name: files, s3_access_key: id, s3_secret_key: key"
     loaded = folder.load(f"{{limits: {{memory: 512Mi}}, backend: {{tier_below_free: 20, {bucket}}}}}")
     assert (loaded.config.limits.memory, loaded.config.backend.tier_below_free) == (512 << 20, 20)
-    assert loaded.unit_mistakes[0].startswith("backend.tier_below_free: 20 means bytes")
+    assert loaded.mistakes[0].startswith("backend.tier_below_free: 20 means bytes")
 
 
 def test_a_fraction_of_a_byte_is_a_missing_unit(folder):

@@ -19,6 +19,7 @@ from callfs.metadata.commands import (
 )
 from callfs.metadata.export_format import Record
 from callfs.metadata.interfaces import (
+    SWITCHED_TO_RAFT_ADVICE,
     IMetadataStore,
     StoredChain,
     UnfinishedImport,
@@ -99,7 +100,9 @@ class ReplicatedStore(StoreReads):
         if not importing and await readers.inline(queries.unfinished_import) is not None:
             raise UnfinishedImport
         if expected_id is not None and self.store_id != expected_id:
-            advice = "Correct raft.data_dir, or restore the cluster from a backup"
+            advice = (
+                f"{SWITCHED_TO_RAFT_ADVICE}. Otherwise correct raft.data_dir, or restore the cluster from a backup"
+            )
             raise WrongStore(expected_id, self.store_id, advice)
         self._open = True
 

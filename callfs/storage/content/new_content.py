@@ -131,7 +131,9 @@ def coded_placement(context: StorageContext, coding: Coding) -> ErasurePlacement
     """
     settings = context.settings.erasure
     if not settings.enabled:
-        raise BadRequest("erasure coding isn't available on this server; omit the erasure coding options")
+        raise BadRequest(
+            "erasure coding is disabled on this server; omit its options, or set erasure.enabled to true"
+        )
     data_shards = coding.data_shards or settings.data_shards
     parity_shards = coding.parity_shards or settings.parity_shards
     if data_shards + parity_shards > MAX_SHARDS:
