@@ -2,6 +2,8 @@
 
 import re
 from contextlib import suppress
+from email.errors import HeaderParseError
+from email.header import decode_header
 from typing import NamedTuple
 from urllib.parse import unquote
 
@@ -12,6 +14,8 @@ from callfs.web.semantics.representation import attachment, header_text
 
 _PARAMETER = re.compile(r'(?<![^\s;])([^\s;=]++) *+= *+(?:"((?:[^"\\]|\\.)*+)"|([^;]*+))')
 _EXTENDED_VALUE = re.compile(r"(utf-8|iso-8859-1)'[^']*'(.+)", re.IGNORECASE | re.ASCII)
+_ENCODED_WORDS = re.compile(r"(?:=\?[\w-]++\?[BbQq]\?[!->@-~]*+\?=[ \t]*+)++", re.ASCII)
+"""The encoding of e-mail headers (RFC 2047), which .NET also uses for names that are not ASCII."""
 # Separators, control characters, and the overrides of the writing direction that can disguise an extension.
 _UNSAFE = re.compile(r"[/\\\x00-\x1f\x7f-\x9f\u202a-\u202e]")
 _KEPT_END_CHARACTERS = 16
@@ -64,6 +68,11 @@ def stored_name(value: str) -> str:
         with suppress(UnicodeError):
             return unquote(extended[2], extended[1], "strict")
     name = parameters.get("filename", "")
+    if _ENCODED_WORDS.fullmatch(name):
+        with suppress(HeaderParseError, LookupError, ValueError):
+            # .NET splits a long name into several words, even within a character. decode_header joins them first.
+            decoded = "".join(part.decode(charset) for part, charset in decode_header(name.rstrip()))
+            return decoded.encode().decode()  # some character sets can produce lone surrogates
     with suppress(UnicodeError):
         return unquote(name, errors="strict")  # browsers decode it too, and many applications rely on that
     return name

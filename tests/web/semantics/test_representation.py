@@ -227,6 +227,11 @@ def test_fallback_name_is_one_segment(name: str, plain: str) -> None:
         ("attachment; filename*=ISO-8859-1''%FC", "ü"),
         ("attachment; filename*=UTF-8''%FC; filename=100%FC", "100%FC"),
         ('filename="%E5%A0%B1"', "報"),
+        ('attachment; filename="=?utf-8?B?w5xiZXIucGRm?="', "Über.pdf"),
+        ('attachment; filename="=?utf-8?B?ww==?= =?utf-8?B?nGJlci5wZGY=?= "', "Über.pdf"),
+        ("attachment; filename==?ISO-8859-1?Q?=DCber_100%25.pdf?=", "Über 100%25.pdf"),
+        ("filename==?utf-8?B?YQ==?=; filename*=utf-8''b", "b"),
+        *((f'filename="=?{word}?="', f"=?{word}?=") for word in ("utf-8?B?/w==", "no?Q?a", "utf-7?Q?+2AA-")),
         ('inline; filename="報"'.encode().decode("latin-1"), "報"),
     ],
 )
