@@ -9,6 +9,7 @@ Moves can nest trees to any depth. If a path would be too long, its leading dire
 """
 
 import re
+import unicodedata
 from collections.abc import Iterator, Sequence
 from urllib.parse import unquote_to_bytes
 
@@ -191,3 +192,8 @@ def depth(path: str) -> int:
 def subtree_start(directory: str) -> str:
     """Return the exclusive lower bound, in bytewise order, of all paths below ``directory``."""
     return ROOT if directory == ROOT else directory + "/"
+
+
+def fold(name: str) -> str:
+    """Return a key that is equal for names that differ only in case or Unicode normalization."""
+    return unicodedata.normalize("NFD", name).upper().casefold()

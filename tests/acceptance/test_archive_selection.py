@@ -6,6 +6,8 @@ from urllib.parse import urlencode
 
 import pytest
 
+from callfs.runtime.portable.windows_rules import check_name
+
 
 def selection(client, directory, *entries):
     return client.get(directory, urlencode({"archive": "zip", "entry": entries}, doseq=True))
@@ -68,3 +70,31 @@ def test_the_url_has_room_for_a_thousand_names(alice, home):
     name = alice.stored(f"{home}/{'n' * 20}").rpartition("/")[2]
     assert len(contents(selection(alice, home, *[name] * 1000))) == 1
     assert selection(alice, home, *[name] * 1100).refused(414, "URI_TOO_LONG")
+
+
+@pytest.mark.parametrize("entries", [(), ("a/x", "A/x")])
+def test_a_windows_browser_gets_names_that_it_can_unpack(alice, home, entries):
+    substitutes = {
+        "A/x": "A/x",
+        "a/x": "a (2)/x",
+        "Notes.txt": "Notes.txt",
+        "notes (2).txt": "notes (2).txt",
+        "notes.txt": "notes (3).txt",
+        "aux.c": "aux_.c",
+        "end./why?": "end_/why_",
+        "end./why|": "end_/why_ (2)",
+    }
+    for name in substitutes:
+        alice.stored(f"{home}/Trip: Rome/{name}", name.encode())
+
+    def files(system):
+        query = urlencode({"archive": "zip", "entry": entries}, doseq=True)
+        answer = alice.get(f"{home}/Trip: Rome", query, {"User-Agent": f"Mozilla/5.0 ({system})"})
+        with zipfile.ZipFile(io.BytesIO(answer.body)) as archive:
+            return {archive.read(each).decode(): each.filename for each in archive.infolist() if not each.is_dir()}
+
+    on_windows = files("Windows NT 10.0; Win64; x64")
+    assert on_windows == {name: f"Trip_ Rome/{substitutes[name]}" for name in entries or substitutes}
+    for name in "/".join(on_windows.values()).split("/"):
+        check_name(name)
+    assert files("X11; Linux x86_64") == {name: f"Trip: Rome/{name}" for name in entries or substitutes}

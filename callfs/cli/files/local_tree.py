@@ -18,6 +18,7 @@ from callfs.cli.files.trees import Item, Kind, Tree, join, parent
 from callfs.cli.interrupt import cleanup_on_signal
 from callfs.client.errors import is_local_error
 from callfs.client.local_modes import exposing_bits, is_private_mode
+from callfs.paths import fold
 from callfs.runtime.file_status import is_directory
 from callfs.runtime.portable import WINDOWS, checked_path, local_os, local_path
 
@@ -281,11 +282,6 @@ class LocalTree(Tree):
         # Do not follow a symlink, because its destination may just have been deleted.
         if _item(item.path, item.kind, local_os.lstat(name, dir_fd=directory)) != item:
             raise ChangedSinceListing
-
-
-def fold(name: str) -> str:
-    """Return a key that is equal for names that differ only in case or Unicode normalization."""
-    return unicodedata.normalize("NFD", name).upper().casefold()
 
 
 def _other_spellings(name: str) -> set[str]:

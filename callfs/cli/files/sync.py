@@ -21,7 +21,7 @@ from callfs.cli.files.failures import (
     format_error,
     is_fatal,
 )
-from callfs.cli.files.local_tree import RENAME_NAME, LocalTree, fold
+from callfs.cli.files.local_tree import RENAME_NAME, LocalTree
 from callfs.cli.files.pairing import Pair, pair_entries
 from callfs.cli.files.private_copies import PrivateCopies
 from callfs.cli.files.selection import MAX_PATHS, Selection
@@ -33,6 +33,7 @@ from callfs.client.errors import is_local_error
 from callfs.client.local_files import PARTIAL_NAME
 from callfs.client.parallel import ReadAhead, run_all
 from callfs.client.readers import ANYONE, CLOSED, DIRECTORY, KEEP, LOCAL, PRIVATE
+from callfs.paths import fold
 
 Report = Callable[[str, Item], object]
 """A callback for each change: ``copy``, ``delete``, ``rename``, ``update`` or ``chmod``, and the item."""

@@ -25,7 +25,7 @@ from callfs.cli.files.failures import (
 )
 from callfs.cli.files.home_hint import home_instead_of, suggest_home_if_denied
 from callfs.cli.files.local_arguments import local_argument, local_sources
-from callfs.cli.files.local_tree import LocalTree, fold
+from callfs.cli.files.local_tree import LocalTree
 from callfs.cli.files.local_writes import LocalWrites
 from callfs.cli.files.remote_paths import (
     RemotePath,
@@ -43,6 +43,7 @@ from callfs.cli.interrupt import exit_on_signals
 from callfs.cli.json_report import is_recording, json_report, record_item
 from callfs.client.files import find
 from callfs.client.readers import PRIVATE
+from callfs.paths import fold
 from callfs.runtime.disk_check import require_disk
 from callfs.runtime.file_status import is_directory, lexists
 from callfs.runtime.portable import checked_path

@@ -15,12 +15,13 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 
 from callfs.cli.files.failures import Skipped, UsageFailure
-from callfs.cli.files.local_tree import LocalTree, fold
+from callfs.cli.files.local_tree import LocalTree
 from callfs.cli.files.trees import join
 from callfs.cli.two_way import halts
 from callfs.cli.two_way.identity import read_identity
 from callfs.cli.two_way.planning.values import DIRECTORY, UNMEASURED, LocalEntry, weak_identity
 from callfs.client.local_modes import is_private_mode
+from callfs.paths import fold
 from callfs.runtime.file_status import exists
 from callfs.runtime.mounts import read_mounts
 

@@ -29,6 +29,13 @@ def check_name(name: str) -> None:
             raise OSError(errno.EINVAL, f"{problem.format(found[0])}; rename or exclude it", name)
 
 
+def substitute_name(name: str) -> str:
+    """Return a name that :func:`check_name` accepts. An underscore replaces a character, or follows a device."""
+    for pattern, _ in _NAME_PROBLEMS:
+        name = re.sub(pattern, lambda found: f"{found[1]}_" if found.groups() else "_", name, flags=re.IGNORECASE)
+    return name
+
+
 def private_acl(user: str, is_directory: bool) -> str:
     """Return the SDDL that admits only a user's SID, the system and the administrators, and inherits nothing."""
     flags = "OICI" if is_directory else ""

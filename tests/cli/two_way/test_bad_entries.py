@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 
-from callfs.cli.files.local_tree import fold
+from callfs.paths import fold
 from tests.support.mounts import SmallDisk
 
 

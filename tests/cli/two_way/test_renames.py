@@ -9,9 +9,9 @@ from urllib.request import urlopen
 
 import pytest
 
-from callfs.cli.files.local_tree import fold
 from callfs.cli.two_way import identity
 from callfs.cli.two_way.disk import FORM_PROBE
+from callfs.paths import fold
 from tests.cli.two_way.laptops import IDLE
 from tests.support.waiting import eventually
 

@@ -5,10 +5,10 @@ import os
 from itertools import count
 from typing import NamedTuple
 
-from callfs.cli.files.local_tree import fold
 from callfs.cli.files.trees import join, parent
 from callfs.cli.two_way.disk import INCOMING, STAGED, STATE
 from callfs.cli.two_way.planning.values import DIRECTORY, UNMEASURED, LocalEntry, weak_identity
+from callfs.paths import fold
 from tests.model.two_way.server import is_within, sha256, size_of
 
 

@@ -24,6 +24,7 @@ from callfs.runtime.transfer_memory import READER_BYTES
 from callfs.web.messages import IteratorMemory, Policy, Request, Response
 from callfs.web.query import LIST_SEPARATORS
 from callfs.web.semantics.disposition import Disposition
+from callfs.web.semantics.windows_names import WindowsNames
 from callfs.web.semantics.zip_stream import ZipStream
 
 ZIP = "zip"
@@ -138,7 +139,9 @@ async def archive_response(
     }
     is_head = request.method == "HEAD"
     reading = Reading(_SHORT_READ_AHEAD_BYTES if filesystem.is_memory_short else READ_AHEAD_BYTES)
-    body = b"" if is_head else archive(filesystem, principal, path, closed, list(tops.values()), includes, reading)
+    names = WindowsNames() if "Windows NT" in (request.header("user-agent") or "") else None
+    chosen = list(tops.values())
+    body = b"" if is_head else archive(filesystem, principal, path, closed, chosen, includes, reading, names)
     return Response(headers=headers, body=body, policy=Policy.STORED, memory=reading.memory())
 
 
@@ -150,6 +153,7 @@ async def archive(
     tops: Sequence[Inode],
     includes: Callable[[Inode], Awaitable[bool]] | None,
     reading: Reading,
+    names: WindowsNames | None,
 ) -> AsyncIterator[bytes]:
     """
     Stream a ZIP archive of everything in a directory that the principal may read.
@@ -157,6 +161,7 @@ async def archive(
     :param directory: the path of the directory. Its name is the prefix of every name in the archive.
     :param tops: the files and subdirectories to include. If empty, the whole directory is included.
     :param includes: a further condition on each entry of a directory.
+    :param names: substitutes the names, or ``None`` to keep them.
     :raises callfs.errors.FileNotFound: the directory does not exist or was removed during the download.
     :raises callfs.errors.NotADirectory: the path is a file.
     :raises callfs.errors.PeerUnavailable: the content of a file is temporarily unavailable.
@@ -187,10 +192,16 @@ async def archive(
         else:
             parts.append(read_ahead(list(group), lambda top: session.open(top.path), reading.ahead_bytes))
 
+    prefix_length = 0 if directory == paths.ROOT else len(paths.subtree_start(paths.parent(directory))) - 1
+
+    def name_of(inode: Inode) -> str:
+        path = inode.path[prefix_length:]
+        return (path if names is None else names.assign(path, inode.is_directory))[1:]
+
     # Batch small files into larger writes.
     buffered, buffered_bytes = [], 0
     for part in parts:
-        async with aclosing(part), aclosing(_entry_chunks(stream, part, directory, reading)) as chunks:
+        async with aclosing(part), aclosing(_entry_chunks(stream, part, name_of, reading)) as chunks:
             async for chunk in chunks:
                 buffered.append(chunk)
                 buffered_bytes += len(chunk)
@@ -206,29 +217,24 @@ async def archive(
 
 
 async def _entry_chunks(
-    stream: ZipStream, entries: AsyncIterator[Entry], directory: str, reading: Reading
+    stream: ZipStream, entries: AsyncIterator[Entry], name_of: Callable[[Inode], str], reading: Reading
 ) -> AsyncGenerator[bytes]:
-    prefix_length = 1 if directory == paths.ROOT else len(paths.subtree_start(paths.parent(directory)))
     async for entry in entries:
         if isinstance(entry, OpenFile):
             reading.current = entry.reader
-            async for chunk in _file_entry(stream, entry, prefix_length):
+            async for chunk in _file_entry(stream, entry, name_of(entry.inode)):
                 yield chunk
             reading.current = None
         elif entry is not None and entry.path != paths.ROOT:
-            yield stream.add_directory(f"{entry.path[prefix_length:]}/", entry.mode, entry.mtime / _SECOND)
+            yield stream.add_directory(f"{name_of(entry)}/", entry.mode, entry.mtime / _SECOND)
 
 
-async def _file_entry(stream: ZipStream, opened: OpenFile, prefix_length: int) -> AsyncIterator[bytes]:
-    """
-    Stream the archive entry of one file.
-
-    :param prefix_length: the number of leading characters of the path to omit from the name in the archive.
-    """
+async def _file_entry(stream: ZipStream, opened: OpenFile, name: str) -> AsyncIterator[bytes]:
+    """Stream the archive entry of one file."""
     inode, size = opened.inode, opened.inode.size
     try:
         await prepare_read(opened.reader, 0, size)
-        yield stream.begin(inode.path[prefix_length:], inode.mode, inode.mtime / _SECOND, size)
+        yield stream.begin(name, inode.mode, inode.mtime / _SECOND, size)
         for start in range(0, size, CHUNK_BYTES):
             length = min(CHUNK_BYTES, size - start)
             data = await opened.reader.read(start, length)
