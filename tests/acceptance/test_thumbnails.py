@@ -35,12 +35,32 @@ def is_near(pixel, expected):
     return all(abs(one - other) < 12 for one, other in zip(pixel, expected, strict=True))
 
 
+def chunk(kind, data):
+    return struct.pack(">I", len(data)) + kind + data + struct.pack(">I", zlib.crc32(kind + data))
+
+
+LINEAR = chunk(b"gAMA", struct.pack(">I", 100_000))
+USUAL_GAMMA = chunk(b"gAMA", struct.pack(">I", 45_455))
+P3_COORDINATES = chunk(b"cHRM", struct.pack(">8I", 31270, 32900, 68000, 32000, 26500, 69000, 15000, 6000))
+PNG_COLORS = {
+    "linear": (LINEAR, (229, 146, 133)),
+    "usual gamma": (USUAL_GAMMA, (200, 74, 60)),
+    "sRGB overrides gamma": (chunk(b"sRGB", b"\0") + LINEAR, (200, 74, 60)),
+    "Display P3": (chunk(b"cICP", bytes((12, 13, 0, 1))), (217, 63, 51)),
+    "linear by code point": (chunk(b"cICP", bytes((1, 8, 0, 1))), (229, 146, 133)),
+    "code points override gamma": (chunk(b"cICP", bytes((1, 13, 0, 1))) + LINEAR, (200, 74, 60)),
+    "Display P3 by coordinates": (USUAL_GAMMA + P3_COORDINATES, (217, 63, 51)),
+}
+"""The chunks of a PNG image whose pixels are (200, 74, 60), and the color that they stand for in sRGB."""
+
+
+def png_with(chunks, mode="RGB"):
+    data = encoded(Image.new(mode, (64, 64), (200, 74, 60, 128)[: len(mode)]), "PNG")
+    return data[:33] + chunks + data[33:]  # after the signature and IHDR
+
+
 def png_header(width, height):
     """Return a PNG image that declares a size, but has almost no data."""
-
-    def chunk(kind, data):
-        return struct.pack(">I", len(data)) + kind + data + struct.pack(">I", zlib.crc32(kind + data))
-
     header = chunk(b"IHDR", struct.pack(">IIBBBBB", width, height, 8, 6, 0, 0, 0))
     return b"\x89PNG\r\n\x1a\n" + header + chunk(b"IDAT", zlib.compress(bytes(100))) + chunk(b"IEND", b"")
 
@@ -156,7 +176,7 @@ class TestImages:
     def test_released_entity_tags(self, alice, home):
         path = alice.stored(f"{home}/picture", plain())
         tags = [alice.head(path, f"thumbnail={size}")["ETag"].partition("-")[2] for size in (320, "square")]
-        assert tags == ['320-3"', '320c-3"']
+        assert tags == ['320-4"', '320c-4"']
 
     def test_a_truncated_jpeg_is_shown_as_far_as_it_goes(self, alice, home):
         whole = photo(size=(800, 600))
@@ -189,6 +209,13 @@ class TestImages:
         for number, data in enumerate(sources):
             image = thumbnail(alice, alice.stored(f"{home}/{number}", data))
             assert is_near(image.convert("RGB").getpixel((9, 9)), (128, 128, 128)), number
+
+    @pytest.mark.parametrize("mode", ["RGB", "RGBA"])
+    @pytest.mark.parametrize("name", PNG_COLORS)
+    def test_the_color_chunks_of_png(self, alice, home, name, mode):
+        chunks, color = PNG_COLORS[name]
+        pixel = thumbnail(alice, alice.stored(f"{home}/picture", png_with(chunks, mode))).getpixel((9, 9))
+        assert pixel == pytest.approx((*color, 128)[: len(mode)], abs=4)
 
     def test_colors_are_converted_to_srgb(self, alice, home):
         profile = ImageCms.ImageCmsProfile(ImageCms.createProfile("sRGB")).tobytes()

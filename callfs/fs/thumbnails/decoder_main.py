@@ -59,7 +59,7 @@ _TURNS: dict[object, Image.Transpose] = {
 _SRGB = ImageCms.createProfile("sRGB")
 _JPEG_START, _JPEG_END = b"\xff\xd8", b"\xff\xd9"
 
-# HEIF and AVIF can name their color space by the code points of ITU-T H.273 instead of by an ICC profile.
+# HEIF, AVIF and PNG can name their color space by the code points of ITU-T H.273 instead of by an ICC profile.
 _BT_709, _BT_2020, _DISPLAY_P3 = 1, 9, 12
 _PQ, _HLG = 16, 18
 _TO_SRGB = {
@@ -68,10 +68,31 @@ _TO_SRGB = {
     _DISPLAY_P3: ((1.2249, -0.2249, 0.0), (-0.0421, 1.0421, 0.0), (-0.0196, -0.0786, 1.0983)),
 }
 """The matrix that converts linear light with each set of primaries."""
+_GAMMAS = {4: 1 / 2.2, 5: 1 / 2.8, 8: 1.0}
+"""The transfer characteristics that are a power function, with its exponent as in PNG's ``gAMA``."""
+_CHROMATICITIES = {
+    _BT_2020: (0.3127, 0.329, 0.708, 0.292, 0.17, 0.797, 0.131, 0.046),
+    _DISPLAY_P3: (0.3127, 0.329, 0.68, 0.32, 0.265, 0.69, 0.15, 0.06),
+}
+"""The coordinates of white, red, green and blue, as in PNG's ``cHRM``."""
+_PNG_SIGNATURE_BYTES, _PNG_CHUNK = 8, struct.Struct(">I4s")
 _WHITE_NITS = 203
 """The luminance of white paper in an HDR image (ITU-R BT.2408)."""
 _KNEE = 0.6
 """The fraction of white above which the highlights of an HDR image are compressed."""
+
+
+class _ColorSpace(NamedTuple):
+    """
+    The colors of an image that has no ICC profile. The defaults are sRGB.
+
+    :param transfer: the curve of an HDR image.
+    :param gamma: the exponent with which light was encoded, if the curve is a power function.
+    """
+
+    primaries: int = _BT_709
+    transfer: int | None = None
+    gamma: float | None = None
 
 
 class _Variant(NamedTuple):
@@ -148,7 +169,7 @@ def render(data: bytes, variant: _Variant, memory_bytes: int) -> tuple[int, byte
         raise MemoryError
     image.load()
     profile, is_transparent = image.info.get("icc_profile"), image.has_transparency_data
-    colors = _color_table(data) if image.format in ("AVIF", "HEIF") and not profile else None
+    space = _color_space(image, data)
     turn = _TURNS.get(_orientation(image))
     mode = "RGBA" if is_transparent else "RGB"
     if image.mode.startswith(("I", "F")):
@@ -164,12 +185,12 @@ def render(data: bytes, variant: _Variant, memory_bytes: int) -> tuple[int, byte
     image = image.resize((width, height), Image.Resampling.LANCZOS, part, reducing_gap=3.0)
     if turn is not None:
         image = image.transpose(turn)
-    if profile:
+    if profile and space is None:
         with suppress(ImageCms.PyCMSError):
             image = ImageCms.profileToProfile(image, io.BytesIO(profile), _SRGB, outputMode=mode) or image
     image = _converted(image, mode)
-    if colors is not None:
-        image = image.filter(colors)
+    if space is not None:
+        image = _in_srgb(image, space)
     return _encoded(image, variant)
 
 
@@ -221,16 +242,60 @@ def _gray_in_8_bits(image: Image.Image) -> Image.Image:
     return image
 
 
-def _color_table(data: bytes) -> ImageFilter.Color3DLUT | None:
-    """Return the filter that converts a HEIF or AVIF image to sRGB, if it needs one."""
-    try:
-        # Pillow does not report the color space of AVIF, but libheif reads the container of both formats.
-        space = pillow_heif.open_heif(data).info["nclx_profile"]
-    except KeyError, ValueError, EOFError, SyntaxError, RuntimeError:
+def _color_space(image: Image.Image, data: bytes) -> _ColorSpace | None:
+    """Return the color space that an image declares, unless its ICC profile takes precedence."""
+    if image.format == "PNG" and (code_points := _png_code_points(data)):
+        return _named_space(*code_points)
+    if image.info.get("icc_profile"):
         return None
-    primaries = space["color_primaries"] if space["color_primaries"] in _TO_SRGB else _BT_709
-    transfer = space["transfer_characteristics"] if space["transfer_characteristics"] in (_PQ, _HLG) else None
-    return None if primaries == _BT_709 and transfer is None else _conversion(primaries, transfer)
+    if image.format == "PNG" and "srgb" not in image.info and image.info.get("gamma"):
+        given = image.info.get("chromaticity")
+        similar = (code for code, known in _CHROMATICITIES.items() if given and math.dist(given, known) < 0.01)
+        return _ColorSpace(next(similar, _BT_709), gamma=image.info["gamma"])
+    if image.format in ("AVIF", "HEIF"):
+        with suppress(KeyError, ValueError, EOFError, SyntaxError, RuntimeError):
+            # Pillow does not report the color space of AVIF, but libheif reads the container of both formats.
+            declared = pillow_heif.open_heif(data).info["nclx_profile"]
+            return _named_space(declared["color_primaries"], declared["transfer_characteristics"])
+    return None
+
+
+def _png_code_points(data: bytes) -> tuple[int, int] | None:
+    """Return the primaries and the transfer characteristics in the chunk ``cICP``, which Pillow skips."""
+    position = _PNG_SIGNATURE_BYTES
+    while position + _PNG_CHUNK.size + 4 <= len(data):
+        length, kind = _PNG_CHUNK.unpack_from(data, position)
+        position += _PNG_CHUNK.size
+        if kind == b"IDAT":
+            break
+        if kind == b"cICP" and length == 4 and data[position] in _TO_SRGB:
+            return data[position], data[position + 1]
+        position += length + 4  # the data and its checksum
+    return None
+
+
+def _named_space(primaries: int, transfer: int) -> _ColorSpace:
+    """Return the color space of two code points. Unknown ones count as those of sRGB."""
+    return _ColorSpace(
+        primaries if primaries in _TO_SRGB else _BT_709,
+        transfer if transfer in (_PQ, _HLG) else None,
+        _GAMMAS.get(transfer),
+    )
+
+
+def _in_srgb(image: Image.Image, space: _ColorSpace) -> Image.Image:
+    """Convert an image with the mode RGB or RGBA."""
+    # Many programs write a gamma of 1/2.2 to mean sRGB, and browsers take it so.
+    if space.gamma is not None and abs(space.gamma * 2.2 - 1) > 0.05:
+        curve = [round(255 * _srgb_value((value / 255) ** (1 / space.gamma))) for value in range(256)]
+        image = image.point(curve * 3 + list(range(256)) * (image.mode == "RGBA"))
+    if space.primaries != _BT_709 or space.transfer is not None:
+        image = image.filter(_conversion(space.primaries, space.transfer))
+    return image
+
+
+def _srgb_value(light: float) -> float:
+    return 12.92 * light if light < 0.0031308 else 1.055 * math.pow(light, 1 / 2.4) - 0.055
 
 
 @cache
@@ -246,7 +311,7 @@ def _conversion(primaries: int, transfer: int | None) -> ImageFilter.Color3DLUT:
         if transfer is not None and (peak := max(light)) > _KNEE:
             compressed = _KNEE + (1 - _KNEE) * math.tanh((peak - _KNEE) / (1 - _KNEE))
             light = [each * compressed / peak for each in light]
-        return tuple(12.92 * each if each < 0.0031308 else 1.055 * each ** (1 / 2.4) - 0.055 for each in light)
+        return tuple(map(_srgb_value, light))
 
     return ImageFilter.Color3DLUT.generate(33, convert)
 

@@ -14,7 +14,7 @@ SQUARE = "square"
 """The name by which clients request a cropped thumbnail of the size ``SMALL``."""
 
 MAX_SOURCE_BYTES = 64 << 20
-_REVISION = 3
+_REVISION = 4
 """Increase this when the decoder's results change, so that nodes and browsers do not use cached ones."""
 
 
