@@ -99,7 +99,9 @@ class ParameterCheck:
         if name is None:
             return
         cause = self._likely_cause(name[:64], known)
-        takes = f"it takes {', '.join(known) or 'none'}" + (", and a JSON body" if takes_json else "")
+        takes = f"it takes {', '.join(known) or 'none'}" + (
+            ". Options can go in its JSON body" if takes_json else ""
+        )
         raise BadRequest(f"this request has no query parameter '{name[:64]}'{cause and f': {cause}'}; {takes}")
 
     def _likely_cause(self, name: str, known: Sequence[str]) -> str:
