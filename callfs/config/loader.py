@@ -170,6 +170,8 @@ def _values_in_file(
 
 def _is_consequence(key: str, rejected: set[str]) -> bool:
     """Return whether a rule violation is only a consequence of values that were already rejected."""
+    if key == "auth.api_key_users" and "auth.root_user" in rejected:  # the root user would have a key
+        return True
     return any(other == key or other.startswith((f"{key}.", f"{key}[", f"{key} ")) for other in rejected if other)
 
 

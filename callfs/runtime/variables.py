@@ -1,7 +1,7 @@
 """
 Detection of the characters that an environment file leaves around a value.
 
-A shell removes quotes and surrounding spaces. ``docker run --env-file``, Compose's lists and ``set`` on Windows
+A shell removes quotes, comments and surrounding spaces. ``docker run --env-file`` and ``set`` on Windows
 keep them, and a file that was saved on Windows adds a carriage return.
 """
 
@@ -20,4 +20,6 @@ def describe_leftover(text: str) -> str | None:
         return "starts with a space"
     if len(text) > 1 and text[0] + text[-1] in _QUOTES:
         return "includes the quotes around it"
+    if " # " in text or "\t# " in text:
+        return "includes the comment after it"
     return None

@@ -3,7 +3,7 @@
 import pytest
 
 from callfs.client.servers import InvalidLogin, find_server
-from tests.config.support import Folder
+from tests.config.support import AUTH, Folder
 
 SECRET = "a-secret-that-is-long-enough"
 FORMS = [
@@ -13,6 +13,7 @@ FORMS = [
     (" {}", "starts with a space"),
     ("{}\r", "carriage return"),
     ("{}\n", "line break"),
+    ("{}  # a note", "comment"),
     ('"{}"', "quotes"),
     ("'{}'", "quotes"),
     ("\u201c{}\u201d", "quotes"),
@@ -50,6 +51,12 @@ def test_the_problem_names_the_variable_and_the_cause(folder: Folder, variable, 
 )
 def test_quotes_in_lists_and_maps(folder: Folder, variable, value):
     assert "quotes" in folder.problem(**{variable: value})
+
+
+def test_windows_line_endings_are_not_reported_as_a_missing_key(folder: Folder):
+    secrets = {name: value for name, value in AUTH.items() if "API_KEY" not in name}
+    problems = folder.problems(auth=False, CALLFS_ROOT_USER="app\r", CALLFS_ROOT_PASSWORD=f"{SECRET}\r", **secrets)
+    assert ["carriage return" in each for each in problems] == [True, True]
 
 
 def test_whitespace_that_changes_nothing_is_accepted(folder: Folder):
