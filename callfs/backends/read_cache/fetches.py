@@ -92,22 +92,22 @@ class Fetch:
         return waiter
 
     def _watch(self, waiter: Deferred[Block]) -> None:
-        def check(position: int) -> None:
-            nonlocal timer
-            if self.position != position:
-                timer = self._clock.callLater(STALL_SECONDS, check, self.position)
-            else:
-                self.is_stalled = True
-                self._forget(waiter)
-                waiter.errback(PeerUnavailable("The bucket does not answer."))
+        timer = self._clock.callLater(STALL_SECONDS, self._check_progress, waiter, self.position)
 
         def stop[T](result: T) -> T:
             if timer.active():
                 timer.cancel()
             return result
 
-        timer = self._clock.callLater(STALL_SECONDS, check, self.position)
         waiter.addBoth(stop)
+
+    def _check_progress(self, waiter: Deferred[Block], position: int) -> None:
+        if self.position != position:
+            self._watch(waiter)
+            return
+        self.is_stalled = True
+        self._forget(waiter)
+        waiter.errback(PeerUnavailable("The bucket does not answer."))
 
     def _forget(self, waiter: Deferred[Block]) -> None:
         self._waiters.pop(waiter, None)
