@@ -76,7 +76,11 @@ class Versions:
 
     def was_examined(self, item: FoundItem) -> bool:
         """Return whether a version within the prefixes, which need not stay, has been authorized."""
-        return item.retained.at <= self.settled_at or item.hidden_path in self.recent
+        return self.is_settled(item) or item.hidden_path in self.recent
+
+    def is_settled(self, item: FoundItem) -> bool:
+        """Return whether a version existed when the examination began. An editor's backup is dated back."""
+        return item.retained.at <= self.settled_at and item.inode.id != item.retained.file_id
 
 
 def requested_purge(context: FileContext, principal: Principal, hidden_paths: Iterable[str]) -> Purge:
@@ -161,7 +165,7 @@ async def find_versions(context: FileContext, principal: Principal, path: str, e
             else:
                 belongs = paths.is_within(file.path, entry.path)
             if belongs and reader.is_listed(item, path, recursive):
-                if found.judge(principal, item) and item.retained.at > found.settled_at:
+                if found.judge(principal, item) and not found.is_settled(item):
                     found.recent.add(item.hidden_path)
             elif file is None or belongs:
                 found.spared.add(item.hidden_path)

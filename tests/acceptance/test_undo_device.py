@@ -232,6 +232,21 @@ def test_emptying_after_the_key_has_rolled_itself_back(node, command, is_limited
         command(*empty, user="carol")
 
 
+def test_emptying_spares_the_versions_in_a_directory_that_another_key_has_deleted(node, command):
+    with Client(node.origin, node.keys["carol"]) as admin:
+        key = admin.create_key()
+        admin.write("/gone/d/f", b"original")
+        since = now()
+        with Client(node.origin, key.key) as laptop:
+            for content in (b"good", b"junk"):
+                laptop.write("/gone/d/f", content)
+        admin.remove("/gone/d", recursive=True)
+        before = len(list(admin.history("/gone", recursive=True)))
+        empty = ["trash", "empty", "/gone", "--key", key.id, "--since", since.isoformat(), "--yes"]
+        command(*empty, user="carol", status=1)
+        assert len(list(admin.history("/gone", recursive=True))) == before
+
+
 def test_emptying_says_how_much_it_deletes(files, command):
     for name in ("file", "file", "tree/a", "tree/b"):
         files.write(f"/amount/{name}", bytes(100))

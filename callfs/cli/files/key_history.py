@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from dataclasses import asdict
 from datetime import datetime
 
+from callfs import paths
 from callfs.cli.files.common import utc_time
 from callfs.cli.files.failures import Failures, Skipped
 from callfs.cli.files.remote_paths import RemotePath
@@ -29,6 +30,11 @@ def select_items(
     by_path = defaultdict[str, list[HistoryItem]](list)
     for item in client.history(remote.path, recursive=True):
         by_path[item.entry.path].append(item)
+    # The plan says nothing about the files in a directory that somebody else has deleted.
+    deleted_directories = {
+        path for path, items in by_path.items() if any(each.entry.is_directory for each in items)
+    }
+    is_top_live = client.exists(remote.path)
     selected, spared, vanishing, directories = list[HistoryItem](), 0, 0, 0
     for path, items in by_path.items():
         items.sort(key=lambda item: item.retained_at)
@@ -41,6 +47,7 @@ def select_items(
         # The key may have run the rollback itself. An older file that the plan does not list has its original back.
         # A newer one has no original, so any of its versions may be the only good one.
         is_repaired = newest.first_written_at is not None and newest.first_written_at <= since and not plan.warnings
+        is_repaired &= is_top_live and trees.isdisjoint(paths.ancestors(path))
         if path in unsettled or (is_changed_last and not is_repaired):
             if own:
                 failures.add(Skipped(f"keeping {count_text(len(own), 'version')}"), path)
