@@ -11,6 +11,7 @@ from functools import partial
 from typing import cast
 
 from msgspec import UNSET
+from msgspec.structs import replace
 
 from callfs.errors import CallFSError, FileNotFound
 from callfs.fs.access import access_to
@@ -22,6 +23,7 @@ from callfs.fs.prefetch import Prefetched
 from callfs.fs.quotas import Guard, apply_with_usage
 from callfs.fs.relocation import Relocation, check_target
 from callfs.fs.types import MoveRequest
+from callfs.fs.write.ordering import etags_in_order
 from callfs.metadata.commands import (
     AttributeChanges,
     Command,
@@ -111,6 +113,7 @@ async def remove(
     See :class:`callfs.metadata.commands.Remove` for the options and the errors.
     """
     inode = await _visible(context, principal, path)
+    preconditions = replace(preconditions, if_match=await etags_in_order(context, path, preconditions.if_match))
 
     def command(at: int) -> Remove:
         return Remove(
@@ -297,6 +300,9 @@ async def _relocate(context: FileContext, principal: Principal, request: MoveReq
 @returns_deferred
 async def _move(context: FileContext, principal: Principal, request: MoveRequest) -> Moved:
     async with locked(context, request.source, request.destination):
+        await etags_in_order(context, request.source, request.preconditions.if_match)
+        if request.overwrite or request.overwrite_tree:
+            await etags_in_order(context, request.destination, request.destination_if_match)
         moved = await apply_with_usage(context, _move_command(context, principal, request))
     in_place = request.source == request.destination
     context.metrics.file_operation("update" if in_place else "move", backend_type(moved.inode))

@@ -20,6 +20,7 @@ from twisted.internet.task import deferLater
 
 from callfs.errors import ServerBusy
 from callfs.model import Principal
+from callfs.runtime.clock import TOLERANCE
 from callfs.runtime.deferreds import is_settled
 
 PATIENCE_SECONDS = 1.0
@@ -89,7 +90,8 @@ class Requester:
     """
     The waits of one request.
 
-    :ivar began_seconds: when the request reached this machine.
+    :ivar began_seconds: when a process began to handle the request.
+    :ivar arrived_at: the system time at which it reached this machine, if that is known.
     :ivar has_waited: whether the request has waited in any queue.
     :ivar is_answered: whether its response has begun. Work that continues after that is never dropped.
     :ivar is_proxied: whether a proxy forwards it. A proxy that streams a body can miss a close that follows it.
@@ -104,6 +106,7 @@ class Requester:
     """The running waits with their start times, oldest first."""
     _check: IDelayedCall | None = None
     _is_dropped = False
+    arrived_at: int | None = None
     _began_at: int | None = None
 
     def __init__(self, clock: IReactorTime, caller: Caller) -> None:
@@ -117,9 +120,12 @@ class Requester:
         _current.set(self)
 
     def began_at(self, now: Callable[[], int]) -> int:
-        """Return :attr:`began_seconds` as a timestamp, which is the same for all changes of the request."""
+        """Return when the request began. The timestamp is the same for all its changes."""
         if self._began_at is None:
-            self._began_at = now() - round((self.clock.seconds() - self.began_seconds) * 1_000_000)
+            handled_at = now() - round((self.clock.seconds() - self.began_seconds) * 1_000_000)
+            arrived_at = self.arrived_at or handled_at
+            # The node may not trust the system clock.
+            self._began_at = arrived_at if abs(handled_at - arrived_at) < TOLERANCE else handled_at
         return self._began_at
 
     def end(self) -> None:
@@ -224,7 +230,8 @@ async def outliving[T](work: Awaitable[T]) -> T:
         return await work
     own = Requester(requester.clock, requester.caller)
     own.has_waited, own._waited_seconds = requester.has_waited, requester._waited_seconds
-    own.began_seconds, own._began_at = requester.began_seconds, requester._began_at
+    own.began_seconds, own.arrived_at = requester.began_seconds, requester.arrived_at
+    own._began_at = requester._began_at
     own.enter()
     is_cancelled = False
     try:

@@ -149,6 +149,26 @@ def test_pipelined_writes_survive_a_reset(start, secure):
     client.close()
 
 
+def test_a_buffered_write_keeps_its_time(start):
+    """It waits behind another request, while its client leaves and uploads the file again."""
+    node = start(NEVER_BUSY)
+    client = node.client()
+    headers = {**client.authorization(), "Content-Length": "1"}
+    with contextlib.closing(sqlite3.connect(node.database)) as database, client.connect() as old:
+        database.execute("BEGIN IMMEDIATE")
+        for path in ("/first", "/second", "/third", "/f"):
+            old.send_request("PUT", f"/v1/files{path}", headers)
+            old.send(b"1")
+        old.half_close()
+        with sent(client, "PUT", "/v1/files/f", b"2") as new:
+            database.rollback()
+            assert new.read_answer().status in (200, 201)
+        assert [old.read_answer().status for _ in range(3)] == [201] * 3
+        old.read_answer()
+    assert client.content("/f") == b"2"
+    client.close()
+
+
 def test_writes_that_a_worker_reads_late_keep_their_order(start):
     node = start(NEVER_BUSY, settings={"server": {"workers": 2}})
     client = node.client()

@@ -4,6 +4,7 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from callfs.errors import MetadataUnavailable, PreconditionFailed, ServerBusy
 from callfs.fs.buckets.multipart import MultipartUploads
+from callfs.fs.buckets.versions import Versions
 from callfs.fs.types import MoveRequest
 from callfs.fs.write import ordering
 from callfs.metadata.buckets.multipart import UploadState
@@ -234,6 +235,21 @@ class TestWritesWithoutClient(EngineCase):
             await finish_removal()
             await finish()
             assert await self.content("/f") == LARGE
+
+    async def test_a_removal_or_move_does_not_undo_a_later_upload(self):
+        session = self.filesystem.session(ALICE)
+        await self.put("/other")
+        for change in (
+            lambda: session.remove("/f", False, False, NO_PRECONDITIONS),
+            lambda: Versions(self.filesystem.context).delete(ALICE, "/f"),
+            lambda: session.move(MoveRequest(source="/f", destination="/moved")),
+            lambda: session.move(MoveRequest(source="/other", destination="/f", overwrite=True)),
+        ):
+            visit, finish = await self.begin(b"", write=self.after_body(change))
+            visit.close()
+            await self.put("/f", b"later")
+            await self.refused(ServerBusy, finish())
+            assert await self.content("/f") == b"later"
 
     def after_body(self, work):
         async def run(_path, body):

@@ -53,7 +53,7 @@ class _ForwardedRequest(msgspec.Struct, frozen=True):
     A request that is forwarded to a route of a resource.
 
     :param number: identifies the request in both processes.
-    :param began_seconds: see :class:`callfs.runtime.requesters.Requester`. The processes share their clock.
+    :param arrived_at: see :class:`callfs.runtime.requesters.Requester`.
     :param body: the whole body, if it is short and has already arrived.
     """
 
@@ -66,7 +66,7 @@ class _ForwardedRequest(msgspec.Struct, frozen=True):
     captured: dict[str, str]
     principal: Principal
     client: Client
-    began_seconds: float | None
+    arrived_at: int | None
     request_id: str
     client_address: str
     secure: bool
@@ -161,7 +161,7 @@ class RequestForwarder:
             captured=dict(request.captured),
             principal=request.principal,
             client=requesters.current_client(request.principal),
-            began_seconds=None if origin is None else origin.began_seconds,
+            arrived_at=None if origin is None else origin.arrived_at,
             request_id=request.request_id,
             client_address=request.client_address,
             secure=request.secure,
@@ -373,7 +373,7 @@ class ForwardedRequestHandler:
             partial(self.channel.notify, WAITED, _encode(forwarded.number)),
         )
         requester: Requester = Requester(self._clock, caller)
-        requester.began_seconds = forwarded.began_seconds or requester.began_seconds
+        requester.arrived_at = forwarded.arrived_at
         requester.enter()
         running = self._running[forwarded.number] = Deferred.fromCoroutine(route(_request(forwarded, body)))
         try:

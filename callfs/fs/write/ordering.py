@@ -23,6 +23,7 @@ from callfs.metadata.commands import Written
 from callfs.metadata.feed import Change, ChangeKind
 from callfs.metadata.storage.stored import written_at
 from callfs.model import Inode, Preconditions
+from callfs.runtime import requesters
 
 _CHANGED_MEANWHILE = "the file was changed while its upload was waiting; retry to replace it"
 _ANY = ("*",)
@@ -57,6 +58,23 @@ async def check_not_superseded(context: FileContext, path: str, spec: WriteSpec)
         current = await context.metadata.get(path)
         if await is_superseded(context, path, current, began_at):
             raise ServerBusy(_CHANGED_MEANWHILE)
+
+
+async def etags_in_order(
+    context: FileContext, path: str, if_match: tuple[str, ...] | None
+) -> tuple[str, ...] | None:
+    """
+    Check the order of a deletion or a move. Return the entity tags to require if it has yet to lock the path.
+
+    :raises ServerBusy: the request's client has left, and a change that began later has been committed.
+    """
+    origin = requesters.origin()
+    if origin is None or if_match not in (None, _ANY) or not origin.has_left:
+        return if_match
+    current = await context.metadata.get(path)
+    if await is_superseded(context, path, current, origin.began_at(context.now)):
+        raise ServerBusy(f"{path} was changed while the request was waiting; send it again")
+    return if_match if current is None or current.etag is None else (current.etag,)
 
 
 async def _apply_unless_superseded(

@@ -30,7 +30,7 @@ from zope.interface import implementer
 
 from callfs.errors import BadRequest, CallFSError, RequestTimeout
 from callfs.fs.write.spec import MAX_COLLECTED_BYTES
-from callfs.runtime.arrivals import follow_arrivals, seconds_since_arrival, was_reset
+from callfs.runtime.arrivals import BufferedArrivals, follow_arrivals, was_reset
 from callfs.runtime.tcp import (
     buffered_bytes,
     has_peer_closed,
@@ -94,6 +94,7 @@ class Channel(ResponseWriter):
         self._on_closed = on_closed
         self._state = _HEAD
         self._input = b""
+        self._arrivals = BufferedArrivals()
         self._searched = 0
         self._advancing = False
         self._reading = True
@@ -210,6 +211,7 @@ class Channel(ResponseWriter):
     # Input.
 
     def dataReceived(self, data: bytes) -> None:
+        self._arrivals.received += len(data)
         if self._state is _BODY:
             self._feed(data)
         elif self._state is _UPGRADED:
@@ -225,6 +227,8 @@ class Channel(ResponseWriter):
             if is_first and self._state is _HEAD and self._input:
                 # The rest of the head must arrive within one read timeout of its first byte.
                 self._read_timer.start(self._context.settings.read_timeout_seconds)
+        if self._input:
+            self._arrivals.remember(self.transport, len(self._input))
 
     def _advance(self) -> None:
         """Process buffered requests until one is incomplete or has to wait."""
@@ -268,7 +272,7 @@ class Channel(ResponseWriter):
             self._is_writing = not self._is_writing
             set_survives_reset(self.transport, self._is_writing)
         if head.method not in _READING_METHODS:
-            exchange.backdate(seconds_since_arrival(self.transport))
+            exchange.note_arrival(self._arrivals.arrival_of(self.transport, len(head.raw) + len(rest)))
         if body.complete:
             self._state = _BUSY
             self._input = rest

@@ -122,9 +122,9 @@ class Exchange:
         self.audit = AuditDetails()
         self._requester = body.requester = Requester(context.clock, self)
 
-    def backdate(self, seconds: float) -> None:
-        """Record that the request had reached this machine some time before it was read."""
-        self._requester.began_seconds -= seconds
+    def note_arrival(self, at: int) -> None:
+        """Record the system time at which the request has reached this machine."""
+        self._requester.arrived_at = at
 
     def offer_to_short_path(self, connection: int | None = None) -> bool:
         """
