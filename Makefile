@@ -73,6 +73,7 @@ compile-system-tests: $(VENV)/.dev-installed servers
 test-full: programs $(VENV)/.dev-installed check ## all transports, stores and seeds, and the lowest dependencies
 	@etc/dev/require awscli:aws
 	@etc/dev/require-minio $(VENV)
+	@etc/dev/require-s5cmd $(VENV)
 	@etc/dev/require-kubernetes $(VENV)
 	@etc/dev/require-traefik $(VENV)
 	@etc/dev/require-windows-python $(VENV)

@@ -14,6 +14,7 @@ from callfs import paths
 from callfs.errors import FileNotFound, PreconditionFailed
 from callfs.fs.context import FileContext
 from callfs.fs.entry_points import Candidates, candidates_of
+from callfs.metadata.buckets.times import arrival_of, with_arrival
 from callfs.metadata.decisions.tree.lookup import check_may_create
 from callfs.metadata.decisions.tree.preconditions import check_inside
 from callfs.metadata.interfaces import IMetadataStore, StoredFile
@@ -72,6 +73,15 @@ async def find_readable(context: FileContext, principal: Principal, path: str, w
     if access.level_at(path):
         return StoredFile(access.inode, content)
     return StoredFile(await readable_or_waypoint(metadata, access, path))
+
+
+async def find_object(context: FileContext, principal: Principal, path: str, with_content: bool) -> StoredFile:
+    """Like :func:`find_readable`, but with the time that S3 reports; see :mod:`callfs.metadata.buckets.times`."""
+    chain, content = await context.metadata.get_likely_chain(path, with_content)
+    access = Access.along(principal, chain)
+    if access.level_at(path):
+        return StoredFile(with_arrival(access.inode, arrival_of(access.chain[:-1])), content)
+    return StoredFile(await readable_or_waypoint(context.metadata, access, path))
 
 
 async def readable_or_waypoint(metadata: IMetadataStore, access: Access, path: str) -> Inode:

@@ -24,6 +24,7 @@ from callfs.metadata.buckets.publishing import (
     has_public_acl,
     is_public,
 )
+from callfs.metadata.buckets.times import arrival_of, with_arrival
 from callfs.metadata.decisions.tree.publishing import not_a_publisher, object_acl_refusal
 from callfs.metadata.interfaces import StoredFile
 from callfs.metadata.user_attributes import ALL_TAGS, tags_in, with_changes
@@ -59,14 +60,15 @@ class Publishing:
 
     async def stat(self, path: str) -> Inode:
         """Return a public file, or raise :class:`FileNotFound`."""
-        return public_file(await self._context.metadata.get_chain(path), path)
+        chain = await self._context.metadata.get_chain(path)
+        return with_arrival(public_file(chain, path), arrival_of(chain[:-1]))
 
     async def open(self, path: str, admit: Admit | None = None) -> OpenFile:
         """Open a public file. Raises the errors of :meth:`stat` and :func:`callfs.fs.read.open_with_retry`."""
 
         async def find() -> StoredFile:
             chain, content = await self._context.metadata.get_likely_chain(path, True)
-            return StoredFile(public_file(chain, path), content)
+            return StoredFile(with_arrival(public_file(chain, path), arrival_of(chain[:-1])), content)
 
         opened = await open_with_retry(self._context, find, admit, is_download=True)
         self._context.metrics.file_operation("read", backend_type(opened.inode))

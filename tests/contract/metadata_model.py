@@ -23,6 +23,8 @@ from callfs.metadata.commands import (
     SettleClaim,
     Written,
 )
+from callfs.metadata.history.lineage import Lineage, Stay, stay_of, with_lineage
+from callfs.metadata.system_attributes import with_attribute
 from callfs.model import (
     INLINE,
     ROOT_INODE,
@@ -97,7 +99,7 @@ class MetadataModel:
             blob=command.blob,
             content_id=command.content_id,
             content_type=command.content_type,
-            headers={":writer": writer} if writer != old.owner else None,
+            headers=with_attribute(old, ":writer", writer if writer != old.owner else None).headers,
         )
         return Written(new, created=False)
 
@@ -119,8 +121,9 @@ class MetadataModel:
         if old is not None:
             check(old.is_directory, errors.FileAlreadyExists)
             self.check_conditions(old, command.preconditions)
-            if old.headers and self.closed_above(paths.join(old.path, "*"), command.principal) is None:
-                old = self.changed(old, old.ctime, headers=None)
+            is_implicit = ":implicit" in (old.headers or ())
+            if is_implicit and self.closed_above(paths.join(old.path, "*"), command.principal) is None:
+                old = self.changed(old, old.ctime, headers=with_attribute(old, ":implicit", None).headers)
             return Written(old, created=False)
         self.check_conditions(None, command.preconditions)
         return Written(self.add(command, InodeType.DIRECTORY, 0o755), created=True)
@@ -150,7 +153,7 @@ class MetadataModel:
         check(wanted.owner is None or command.principal.is_admin, errors.PermissionDenied)
         attributes = {name: value for name, value in msgspec.structs.asdict(wanted).items() if value is not None}
         if wanted.owner not in (None, inode.owner) and not inode.is_directory:
-            attributes["headers"] = None  # the content is charged to the new owner
+            inode = with_attribute(inode, ":writer", None)  # the content is charged to the new owner
         if source == destination:
             self.check_conditions(inode, command.preconditions)
             return Moved(self.changed(inode, command.at, **attributes))
@@ -169,6 +172,7 @@ class MetadataModel:
             self.inodes[path] = msgspec.structs.replace(child, path=path)
         del self.inodes[source]
         parent_id = self.inodes[paths.parent(destination)].id
+        inode = with_lineage(inode, Lineage(Stay(command.at, command.at), earlier_stay=stay_of(inode)))
         return Moved(self.changed(inode, command.at, path=destination, parent_id=parent_id, **attributes))
 
     def check_destination(self, command: Move, inode: Inode) -> None:

@@ -18,6 +18,7 @@ from callfs.fs.buckets.pages import KeyPage, KeyRange, read_page, storable_start
 from callfs.fs.context import FileContext
 from callfs.fs.listing import list_page
 from callfs.metadata.buckets.objects import without_digests
+from callfs.metadata.buckets.times import arrival_of, with_arrival
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.sql.walk import pending_siblings
 from callfs.metadata.system_attributes import IMPLICIT
@@ -27,6 +28,7 @@ from callfs.permissions import as_waypoint, is_in_scope, may_read_entry
 _SMALL_READ = 15
 """The number of entries to read first if most of them may be skipped."""
 _MAX_READ = 1100
+_MAX_ARRIVALS = 4 * _MAX_READ
 
 
 class KeyListings:
@@ -95,6 +97,7 @@ class KeyCursor:
         self._walked: str | None = None  # the last path of the walk, relative to the bucket
         self._pending: list[tuple[str, Inode]] = []  # in descending order
         self._ready: deque[tuple[str, Inode]] = deque()
+        self._arrivals: dict[str, int] = {}  # by directory, including the moves of its ancestors
         is_dense = keys.prefix[-1:] in ("", "/") and keys.delimiter in ("", "/")
         self._read_size = min(keys.limit + _SMALL_READ, _MAX_READ) if is_dense else _SMALL_READ
 
@@ -106,13 +109,13 @@ class KeyCursor:
         """Return the next key and its inode, or ``None`` at the end."""
         while True:
             while self._ready:
-                key, inode = found = self._ready.popleft()
+                key, inode = self._ready.popleft()
                 if key < self._floor:
                     continue
-                if may_read_entry(self._principal, inode):
-                    return found
-                if self._principal.user:
-                    return key, without_digests(inode)
+                is_readable = may_read_entry(self._principal, inode)
+                if is_readable or self._principal.user:
+                    arrival = await self._arrival_in(paths.parent(inode.path))
+                    return key, with_arrival(inode if is_readable else without_digests(inode), arrival)
             if self._directory is None or not self._floor.startswith(self._prefix):
                 return None
             start = storable_start(self._floor)
@@ -160,6 +163,8 @@ class KeyCursor:
             self._directory = None
             return
         self._read_size = min(4 * self._read_size, _MAX_READ)
+        if len(self._arrivals) > _MAX_ARRIVALS:
+            self._arrivals.clear()
         for inode in page.entries:
             self._walked = name = inode.path[self._key_start :]
             if self._pending:
@@ -169,11 +174,24 @@ class KeyCursor:
                 return
             if inode.is_directory:
                 self._pending.append((name + "/", inode))
+                await self._note_arrival(inode)
             else:
                 self._ready.append((name, inode))
         if page.after is None:
             self._release(None)
             self._directory = None
+
+    async def _arrival_in(self, directory: str) -> int:
+        """Return when a directory got its path."""
+        if directory not in self._arrivals:
+            self._arrivals[directory] = arrival_of(await self._context.metadata.get_chain(directory))
+        return self._arrivals[directory]
+
+    async def _note_arrival(self, directory: Inode) -> None:
+        """Remember when a listed directory got its path, so that its entries need no lookup."""
+        if not self._is_shallow and may_read_entry(self._principal, directory):  # a waypoint has no attributes
+            above = await self._arrival_in(paths.parent(directory.path))
+            self._arrivals[directory.path] = max(above, arrival_of([directory]))
 
     def _release(self, name: str | None) -> None:
         """Settle the pending directories whose keys precede the next path of the walk, or all at its end."""

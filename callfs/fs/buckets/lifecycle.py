@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from callfs.fs.context import FileContext
 from callfs.metadata.buckets.settings import BUCKET_SETTINGS, SetBucketSetting, record_name, setting_names
+from callfs.metadata.buckets.times import object_time
 from callfs.metadata.buckets.versioning import DAY
 from callfs.metadata.history.periods import current_since
 from callfs.metadata.user_attributes import tags_in
@@ -103,8 +104,8 @@ def due_at(start: int, days: int, day: int = DAY) -> int:
 
 def expiry_of(rules: Sequence[Rule], key: str, file: Inode, day: int = DAY) -> tuple[int, Rule] | None:
     """Return when a current version expires, and the rule that is due first."""
-    # An old mtime must not hasten the expiry, but a copy onto itself or a restore restarts the object's age.
-    start = max(current_since(file), min(file.mtime, file.ctime))
+    # A version that becomes current again keeps its time, but must not expire at once.
+    start = max(object_time(file), current_since(file), min(file.mtime, file.ctime))
     found = [
         (rule.date if rule.date is not None else due_at(start, rule.days or 0, day), rule)
         for rule in rules

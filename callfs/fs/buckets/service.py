@@ -3,6 +3,7 @@
 from collections import defaultdict
 from collections.abc import AsyncIterator, Coroutine, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import compress
 from typing import Any
 
@@ -19,7 +20,7 @@ from callfs.errors import (
     PermissionDenied,
 )
 from callfs.fs import namespace
-from callfs.fs.access import Waypoints, access_to, is_waypoint
+from callfs.fs.access import Waypoints, access_to, find_object, is_waypoint
 from callfs.fs.buckets.keys import KeyListings
 from callfs.fs.buckets.lifecycle import Lifecycles
 from callfs.fs.buckets.multipart import MultipartUploads
@@ -28,6 +29,8 @@ from callfs.fs.buckets.versions import Versions
 from callfs.fs.context import FileContext
 from callfs.fs.listing import open_listing
 from callfs.fs.open_multipart import UnfinishedMultipart
+from callfs.fs.read import Admit, open_with_retry
+from callfs.fs.types import OpenFile
 from callfs.fs.write.encryption import encryption_unavailable
 from callfs.grants import ANYONE, settings_of
 from callfs.metadata.buckets.directories import (
@@ -43,6 +46,7 @@ from callfs.model import NO_PRECONDITIONS, Inode, Level, Preconditions, Principa
 from callfs.permissions import Access, check_scope, may_read_entry
 from callfs.runtime.deferreds import gather_all
 from callfs.runtime.in_flight import map_in_order
+from callfs.storage.placement.rules import backend_type
 
 _CONCURRENT_PRUNES = 64
 
@@ -93,6 +97,17 @@ class Buckets:
         if not access.level_at(path) and not await is_waypoint(self._context.metadata, principal, path):
             raise _denied(access, Level.READ, path)
         return access.whole_chain[1]
+
+    async def stat(self, principal: Principal, path: str) -> Inode:
+        """Return the inode of an object or a directory. See :func:`callfs.fs.access.find_object`."""
+        return (await find_object(self._context, principal, path, with_content=False)).inode
+
+    async def open(self, principal: Principal, path: str, admit: Admit | None = None) -> OpenFile:
+        """Open an object for a client. Raises the errors of :func:`callfs.fs.read.open_file`."""
+        find = partial(find_object, self._context, principal, path, with_content=True)
+        opened = await open_with_retry(self._context, find, admit, is_download=True)
+        self._context.metrics.file_operation("read", backend_type(opened.inode))
+        return opened
 
     async def check_missing(self, principal: Principal, path: str, level: Level) -> None:
         """

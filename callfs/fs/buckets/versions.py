@@ -15,6 +15,7 @@ from callfs.fs.prefetch import Prefetched
 from callfs.fs.read import Admit, open_with_retry
 from callfs.fs.types import OpenFile
 from callfs.fs.write.ordering import etags_in_order
+from callfs.metadata.buckets.times import arrival_of, with_arrival
 from callfs.metadata.buckets.versioning import (
     VERSIONS,
     DefaultRetention,
@@ -109,6 +110,8 @@ class Versions:
                 if not may_read_entry(principal, guarded):
                     raise PermissionDenied(f"{path} is private, and so are its versions")
                 inode = replace(inode, mode=guarded.mode)
+            else:
+                inode = with_arrival(inode, arrival_of(live[:-1]))
             return with_attribute(inode, VERSION, version_id)
         raise FileNotFound(f"{path} has no version {version_id}")
 

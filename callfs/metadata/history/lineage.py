@@ -112,6 +112,11 @@ def with_lineage(inode: Inode, lineage: Lineage) -> Inode:
     return with_attribute(inode, LINEAGE, None if lineage == NO_LINEAGE else msgspec.json.encode(lineage).decode())
 
 
+def has_only_stays(inode: Inode) -> bool:
+    """Return whether an inode's lineage says at most when it was moved, so that no history depends on it."""
+    return msgspec.structs.replace(lineage_of(inode), stay=None, earlier_stay=None) == NO_LINEAGE
+
+
 def document_id(inode: Inode, file_id: str | None = None) -> str:
     """
     Return the ID that all files of an inode's document share.

@@ -10,7 +10,8 @@ from msgspec.structs import replace
 from callfs.errors import BadRequest
 from callfs.metadata import user_attributes
 from callfs.metadata.buckets.objects import etag_of
-from callfs.metadata.system_attributes import ETAG
+from callfs.metadata.buckets.times import object_time
+from callfs.metadata.system_attributes import METADATA_PREFIX
 from callfs.model import DEFAULT_CONTENT_TYPE, IN_BUCKET, Inode, Preconditions
 from callfs.web.s3 import acl, encryption, object_lock
 from callfs.web.s3.errors import S3Error, invalid_argument, not_implemented
@@ -23,6 +24,7 @@ DIRECTORY_TYPE = "application/x-directory"
 _STORED_NAMES = {name.lower(): name for name in STORED_HEADERS}
 _READ_CONDITIONS = ("if-match", "if-none-match", "if-modified-since", "if-unmodified-since")
 _METADATA_PREFIX = "x-amz-meta-"
+_MTIME = "mtime"
 _STORAGE_CLASSES = ("STANDARD", "REDUCED_REDUNDANCY")
 """The accepted values of the header. Every object is stored and reported as STANDARD, which promises more."""
 _ENCRYPTION = ("", "-aws-kms-key-id", "-bucket-key-enabled", "-context")
@@ -135,24 +137,37 @@ def tag_headers(tags: list[tuple[str, str]]) -> dict[str, str]:
 
 
 def last_modified(inode: Inode) -> int:
-    """Return an object's modification time. Listings and headers must agree, so it has whole seconds."""
-    return whole_seconds(representation.modified_at(inode))
+    """Return when an object's content got its key. Listings and headers must agree, so it has whole seconds."""
+    return whole_seconds(object_time(inode))
+
+
+def has_own_date(inode: Inode, modified_at: int) -> bool:
+    """Return whether a file's mtime differs from its :func:`last_modified`, and no S3 client has stored another."""
+    differs = whole_seconds(inode.mtime) != modified_at and not inode.is_directory
+    return differs and METADATA_PREFIX + _MTIME not in (inode.headers or ())
+
+
+def metadata_of(inode: Inode, modified_at: int) -> dict[str, str]:
+    """Return an object's user metadata, including the file's own date in the form that rclone and s3fs read."""
+    metadata = user_attributes.metadata_in(inode.headers)
+    # With a fraction, rclone would transfer every file again that it has dated by a Last-Modified header.
+    return metadata | {_MTIME: str(inode.mtime // 1_000_000)} if has_own_date(inode, modified_at) else metadata
 
 
 def object_headers(inode: Inode) -> dict[str, str]:
     """Return the response headers that describe an object, apart from its version and its checksum."""
-    stored = inode.headers or {}
+    stored, modified_at = inode.headers or {}, last_modified(inode)
     content_type = inode.content_type
     if content_type in (None, DEFAULT_CONTENT_TYPE):
         content_type = stored.get("content-type", DIRECTORY_TYPE if inode.is_directory else DEFAULT_CONTENT_TYPE)
     headers = {
         "Content-Type": content_type,
         "ETag": etag_of(inode),
-        "Last-Modified": http_date(last_modified(inode)),
+        "Last-Modified": http_date(modified_at),
         "Accept-Ranges": "bytes",
     }
     headers |= {_STORED_NAMES[name]: value for name, value in stored.items() if name in _STORED_NAMES}
-    headers |= {_METADATA_PREFIX + key: value for key, value in user_attributes.metadata_in(stored).items()}
+    headers |= {_METADATA_PREFIX + key: value for key, value in metadata_of(inode, modified_at).items()}
     headers |= encryption.headers_of(inode)
     if tags := user_attributes.tags_in(stored):
         headers["x-amz-tagging-count"] = str(len(tags))
@@ -173,10 +188,7 @@ def is_not_modified(headers: Mapping[str, str], inode: Inode, prefix: str = "") 
     """
     given = {name: headers[prefix + name] for name in _READ_CONDITIONS if prefix + name in headers}
     given |= {name: ", ".join(entity_tags(value)) for name, value in given.items() if name.endswith("match")}
-    is_ambiguous, modified_at = conditional.identifying_date(inode) is None, last_modified(inode)
-    # Other front ends can set the mtime of new content, so only the ctime shows that their files have changed.
-    changed_at = modified_at if ETAG in (inode.headers or ()) and inode.mtime >= inode.created_at else inode.ctime
-    outcome = conditional.evaluate_read(given, etag_of(inode), modified_at, changed_at, is_ambiguous)
+    outcome = conditional.evaluate_read(given, etag_of(inode), last_modified(inode))
     return outcome is conditional.ReadOutcome.NOT_MODIFIED
 
 

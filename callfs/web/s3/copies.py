@@ -187,6 +187,8 @@ async def _plan_copy(
     """Return the specification of a copy, and the digests to compute if the source lacks any."""
     checksum = checksums.checksum_of(source)
     algorithm = algorithm or (None if checksum is None else checksum.algorithm)
+    # The source shows its own date as user metadata, so a copy of that metadata includes it.
+    has_date = attributes.has_own_date(source, attributes.last_modified(source))
     spec = WriteSpec(
         preconditions=attributes.write_conditions(request.headers),
         size=source.size,
@@ -194,6 +196,7 @@ async def _plan_copy(
         content_type=new.content_type,
         headers=new.headers,
         mode=await mode_of_copy(request, name, source, path),
+        mtime=source.mtime if has_date and not _replaces(request, "metadata") else None,
         must_encrypt=encryption.HEADER in request.headers,
     )
     if (stored := _stored_digests(source, algorithm)) is not None:

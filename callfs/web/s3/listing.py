@@ -13,13 +13,14 @@ from callfs.errors import PermissionDenied
 from callfs.fs.buckets.pages import KeyPage, KeyRange
 from callfs.metadata import user_attributes
 from callfs.metadata.buckets.objects import etag_of
+from callfs.metadata.buckets.times import object_time
 from callfs.model import Inode
 from callfs.permissions import is_in_scope
 from callfs.publishing import LISTER, may_list
 from callfs.web.compression import compress_listing
 from callfs.web.messages import Response
 from callfs.web.s3.acl import owner_element
-from callfs.web.s3.attributes import last_modified, object_headers
+from callfs.web.s3.attributes import last_modified, metadata_of, object_headers
 from callfs.web.s3.checksums import checksum_of
 from callfs.web.s3.errors import invalid_argument
 from callfs.web.s3.keys import refuse_parent_segment
@@ -87,7 +88,7 @@ def object_elements(inode: Inode, with_owner: bool, with_metadata: bool, is_exac
     :param is_exact: whether the time has milliseconds, as in MinIO's listings.
     """
     # mc takes a copy with a rounded time for older than a source from the same second.
-    modified_at = representation.modified_at(inode) if is_exact else last_modified(inode)
+    modified_at = object_time(inode) if is_exact else last_modified(inode)
     # This runs a thousand times per page, so it does not build each element separately.
     text = (
         f"<LastModified>{timestamp(modified_at)}</LastModified>"
@@ -113,7 +114,7 @@ def _metadata_elements(inode: Inode) -> Xml:
     found = {
         name.lower(): representation.header_text(described[name]) for name in _LISTED_HEADERS if name in described
     }
-    for key, value in user_attributes.metadata_in(inode.headers).items():
+    for key, value in metadata_of(inode, last_modified(inode)).items():
         found["-".join(word.capitalize() for word in f"x-amz-meta-{key}".split("-"))] = value
     tags = user_attributes.encode_tags(user_attributes.tags_in(inode.headers))
     children = (element(name, value) for name, value in found.items())

@@ -34,14 +34,14 @@ def name_of(request: S3Request) -> ObjectName:
 async def find_object(request: S3Request, name: ObjectName | None = None) -> Inode:
     """Return an object that the principal may read, by default the one in the URL. It may be a directory."""
     name = name or name_of(request)
-    path = _path(request, name)
+    path, stat = _path(request, name), partial(request.fs.buckets.stat, request.principal)
     try:
         if path is not None and name.key.endswith("/"):
             if name.version_id in (None, "null") and (marker := await _find_marker(request, path)) is not None:
                 return marker
         elif path is not None and name.version_id is not None:
             return await versioning.find_version(request, path, name.version_id)
-        elif path is not None and not (inode := await request.session.stat(path)).is_directory:
+        elif path is not None and not (inode := await stat(path)).is_directory:
             return inode
     except FileNotFound:
         pass
@@ -57,7 +57,8 @@ async def open_object(request: S3Request, name: ObjectName | None = None, admit:
     try:
         if name.version_id is not None:
             return await versioning.open_version(request, path, name.version_id, admit)
-        own, public = partial(request.session.open, admit=admit), partial(request.fs.publishing.open, admit=admit)
+        own = partial(request.fs.buckets.open, request.principal, admit=admit)
+        public = partial(request.fs.publishing.open, admit=admit)
         return await _own_or_public(request, path, own, public)
     except FileNotFound, NotAFile:
         raise await _missing(request, name, path) from None
@@ -70,7 +71,8 @@ async def stat_object(request: S3Request, name: ObjectName | None = None) -> Ino
     if path is None or name.key.endswith("/") or name.version_id is not None:
         return await find_object(request, name)
     with suppress(FileNotFound):
-        inode = await _own_or_public(request, path, request.session.stat, request.fs.publishing.stat)
+        own = partial(request.fs.buckets.stat, request.principal)
+        inode = await _own_or_public(request, path, own, request.fs.publishing.stat)
         if not inode.is_directory:
             return inode
     raise await _missing(request, name, path)
@@ -102,7 +104,7 @@ def _path(request: S3Request, name: ObjectName) -> str | None:
 
 async def _find_marker(request: S3Request, path: str) -> Inode | None:
     """Return a directory if it is a key, as in listings: if it is explicit or empty."""
-    inode = await request.session.stat(path)
+    inode = await request.fs.buckets.stat(request.principal, path)
     if not inode.is_directory or not may_read_entry(request.principal, inode):
         return None
     if is_implicit(inode) and (await request.session.list_page(path, limit=1)).entries:

@@ -210,7 +210,7 @@ def _numbered_part(request: S3Request, inode: Inode, headers: dict[str, str], wi
 def _requested_range(headers: Mapping[str, str], inode: Inode) -> ByteRange | None:
     """Return the range to send. As in Amazon S3, a malformed header or several ranges yield the whole object."""
     header, size = headers["range"], inode.size
-    if "," in header or not conditional.range_applies(headers, etag_of(inode), conditional.identifying_date(inode)):
+    if "," in header or not conditional.range_applies(headers, etag_of(inode), attributes.last_modified(inode)):
         return None
     try:
         # Unlike REST, S3 refuses a range with a start in an empty object.

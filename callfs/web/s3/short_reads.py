@@ -3,6 +3,7 @@
 from msgspec.structs import replace
 
 from callfs.fs.cached_reads import CachedFile, CachedReads
+from callfs.metadata.buckets.times import arrival_of, with_arrival
 from callfs.web.messages import Response
 from callfs.web.s3 import cors, health, keys, lifecycle, objects
 from callfs.web.s3.auth.authenticator import S3Authenticator
@@ -47,11 +48,12 @@ class ObjectReader:
         rules = request.fs.buckets.lifecycles.cached_rules(bucket.path)
         if rules is None:
             return None
-        extra = lifecycle.expiration_under(rules, request, file.inode)
+        inode = with_arrival(file.inode, arrival_of(file.chain[:-1]))
+        extra = lifecycle.expiration_under(rules, request, inode)
         if request.method == "HEAD":
-            response = objects.head_response(request, file.inode, extra)
+            response = objects.head_response(request, inode, extra)
         elif (opened := self._files.open(file)) is not None:
-            response = objects.object_response(request, opened, extra)
+            response = objects.object_response(request, replace(opened, inode=inode), extra)
         else:
             return None
         if "origin" not in request.headers:

@@ -86,6 +86,8 @@ def test_permissions(daemon, alice, s3, s3_bob, s3_anonymous, filled):
 
 def test_only_minio_clients_get_milliseconds(raw, alice, bucket):
     """``mc diff`` reports a copy whose listed time is before that of its source."""
-    assert alice.put(f"/{bucket}/f", b"1", headers={"X-CallFS-Set-MTime": "2020-01-02T03:04:05.678Z"}).status == 201
-    for agent, time in (("MinIO (linux; amd64) minio-go/v7.0.90 mc/1", b"05.678Z"), ("Boto3/1", b"05.000Z")):
+    assert alice.put(f"/{bucket}/f", b"1").status == 201
+    written = alice.head(f"/{bucket}/f")["X-CallFS-MTime"].encode()
+    exact, whole = written[:23] + b"Z", written[:19] + b".000Z"
+    for agent, time in (("MinIO (linux; amd64) minio-go/v7.0.90 mc/1", exact), ("Boto3/1", whole)):
         assert time in raw("GET", f"/{bucket}?list-type=2", None, {"User-Agent": agent}).body

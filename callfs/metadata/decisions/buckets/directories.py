@@ -40,12 +40,14 @@ from callfs.metadata.decisions.tree.preconditions import check_inside, check_pre
 from callfs.metadata.decisions.tree.properties import with_new_headers
 from callfs.metadata.decisions.tree.write_locks import check_locks
 from callfs.metadata.feed import ChangeKind
+from callfs.metadata.history.lineage import has_only_stays
 from callfs.metadata.system_attributes import (
     ARRIVED,
     EDITS,
     IMPLICIT,
     IMPORTED,
     LAST_MOVE,
+    LINEAGE,
     RESTORED,
     with_attribute,
 )
@@ -119,7 +121,7 @@ def drop_directory_marker(command: DropDirectoryMarker, facts: Facts) -> Decisio
     check_may_write(access)
     old = access.inode
     if not is_implicit(old):
-        check_preconditions(old, command.preconditions)
+        check_preconditions(old, command.preconditions, access.chain[:-1])
     new = with_attribute(_as_marker(old, None), IMPLICIT, "1")
     return Decision(None, _change(command, access, new, facts).effects)
 
@@ -146,9 +148,8 @@ def _change(
 
 def is_prunable(directory: Inode) -> bool:
     """Return whether a directory is implicit and has nothing of its own that pruning would lose."""
-    is_plain = directory.headers is not None and directory.headers.keys() - {ARRIVED, EDITS, LAST_MOVE} == {
-        IMPLICIT
-    }
+    own = (directory.headers or {}).keys() - {ARRIVED, EDITS, LAST_MOVE, LINEAGE}
+    is_plain = own == {IMPLICIT} and has_only_stays(directory)
     return is_plain and bool(directory.mode & OTHERS_MAY_READ) and paths.depth(directory.path) > 1
 
 

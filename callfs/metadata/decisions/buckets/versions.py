@@ -167,9 +167,9 @@ def _check_may_delete_missing(lookup: PathLookup) -> None:
         raise parent.refusal(Level.WRITE, lookup.path, f"no permission to delete entries in {parent.inode.path}")
 
 
-def _check_conditions(command: DeleteObject, file: Inode | None) -> None:
+def _check_conditions(command: DeleteObject, file: Inode | None, ancestors: Sequence[Inode] = ()) -> None:
     if file is not None:
-        check_preconditions(file, command.preconditions)
+        check_preconditions(file, command.preconditions, ancestors)
     elif command.preconditions.if_match is not None:
         raise PreconditionFailed("If-Match failed: this version is a delete marker")
 
@@ -199,7 +199,7 @@ def _delete_version(command: DeleteObject, target: _Target, lookup: PathLookup, 
         if not access.may_destroy(0):
             raise access.refusal(Level.MANAGE, command.path, f"deleting a version of {command.path} needs manage")
         _check_not_locked(command, file)
-    _check_conditions(command, file)
+    _check_conditions(command, file, lookup.ancestors if record is None else ())
     if file is None and record is not None:
         _check_marker(command, record)
     is_live = lookup.inode is not None and not lookup.inode.is_directory

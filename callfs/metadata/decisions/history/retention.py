@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from callfs import paths
+from callfs.metadata.buckets.times import object_time
 from callfs.metadata.buckets.versioning import (
     NULL,
     VERSIONS,
@@ -216,6 +217,8 @@ def _as_item(
     if kind is not Kind.VERSION:
         return item, index_item(item, retained)
     listed = replace(item, path=inode.path, headers={name: headers[name] for name in _LISTED if name in headers})
+    if version_id_of(inode) == NULL:  # the record lacks the attributes that the time of this version comes from
+        listed = replace(listed, created_at=object_time(item))
     return item, add_version(Version(inode.path, retained.position, at, inode.owner, listed))
 
 

@@ -20,7 +20,6 @@ from callfs.metadata.history.items import BY_PATH, Kind, index_name, version_of
 from callfs.metadata.history.lineage import (
     ARRIVALS,
     FATES,
-    NO_LINEAGE,
     SAVE_SECONDS,
     Backup,
     Fate,
@@ -28,6 +27,7 @@ from callfs.metadata.history.lineage import (
     Stay,
     arrival_name,
     document_id,
+    has_only_stays,
     known_paths,
     lineage_of,
     newest_paths,
@@ -71,8 +71,6 @@ def track_move(
     """
     inode, old = chain[-1], lineage_of(chain[-1])
     former = _with_history(facts, known_paths(chain, inode.path), inode.is_directory)
-    if not former and old is NO_LINEAGE and not rule_of(chain, at).keep and not rule_of(ancestors, at).keep:
-        return old, ()
     new = Lineage(Stay(at, at), stay_of(inode), former, old.document_id)
     return new, _arrivals(at, inode, destination, former)
 
@@ -156,7 +154,8 @@ def join_document(
         tags = user_attributes.to_headers(user_attributes.tags_in(predecessor.headers), {})
         successor = replace(successor, headers={**(successor.headers or {}), **tags} or None)
     old, document = lineage_of(predecessor), document_id(predecessor)
-    if old is NO_LINEAGE and not rule_of(ancestors, at).keep and not has_history(facts, successor.path, False):
+    is_untracked = has_only_stays(predecessor) and not rule_of(ancestors, at).keep
+    if is_untracked and not has_history(facts, successor.path, False):
         return successor, []
     stay = old.earlier_stay if was_renamed and old.earlier_stay else stay_of(predecessor)
     # The paths of drafts come first, so that they never displace those of the document.

@@ -56,7 +56,7 @@ def remove(command: Remove, facts: Facts, deletes_version: bool = False) -> Deci
     descendants = _check_descendants(command, access, facts)
     is_retainable = _check_history(command, access, descendants, facts)
     check_readable(access, command.preconditions)
-    check_preconditions(inode, command.preconditions)
+    check_preconditions(inode, command.preconditions, ancestors)
     check_locks(facts, chain, command.path, command.at, command.principal, command.preconditions, renames=True)
     entries = ForeignEntries(facts)
     entries.change(ancestors, entries.is_foreign(inode, ancestors[-1]), after=False)

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from callfs.errors import Conflict, FileNotFound, PreconditionFailed
 from callfs.metadata.buckets.objects import bucket_of, etag_of
+from callfs.metadata.buckets.times import arrival_of, object_time, with_arrival
 from callfs.model import Inode, Level, Preconditions
 from callfs.permissions import Access
 
@@ -11,15 +12,16 @@ _ANY = ("*",)
 _SECOND = 1_000_000
 
 
-def check_preconditions(inode: Inode | None, preconditions: Preconditions) -> None:
+def check_preconditions(inode: Inode | None, preconditions: Preconditions, ancestors: Sequence[Inode] = ()) -> None:
     """
     Evaluate the preconditions in the order given by RFC 9110, section 13.2.2.
 
     :param inode: the current inode at the path, or ``None`` if the path does not exist.
+    :param ancestors: its ancestors, which only ``if_modified_at`` needs.
     :raises callfs.errors.PreconditionFailed: a precondition does not hold.
     """
     if preconditions.in_bucket:
-        _check_object(inode, preconditions)
+        _check_object(inode, preconditions, ancestors)
     if preconditions.if_match is not None:
         if not _matches(inode, preconditions.if_match):
             raise PreconditionFailed(_if_match_message(preconditions.if_match))
@@ -33,14 +35,16 @@ def check_preconditions(inode: Inode | None, preconditions: Preconditions) -> No
         raise PreconditionFailed("a later command has changed the resource")
 
 
-def _check_object(inode: Inode | None, preconditions: Preconditions) -> None:
+def _check_object(inode: Inode | None, preconditions: Preconditions, ancestors: Sequence[Inode]) -> None:
     if inode is None:
         if preconditions.if_match is not None:
             raise FileNotFound("the key does not exist, so If-Match cannot be met")
     elif preconditions.if_size not in (None, inode.size):
         raise PreconditionFailed("the object has a different size")
-    elif preconditions.if_modified_at not in (None, min(inode.mtime, inode.ctime) // _SECOND * _SECOND):
-        raise PreconditionFailed("the object has a different modification time")
+    elif preconditions.if_modified_at is not None:
+        modified_at = object_time(with_arrival(inode, arrival_of(ancestors)))
+        if preconditions.if_modified_at != modified_at // _SECOND * _SECOND:
+            raise PreconditionFailed("the object has a different modification time")
 
 
 def check_readable(access: Access, preconditions: Preconditions) -> None:
