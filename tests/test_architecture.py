@@ -34,6 +34,7 @@ VALUES = (
     "callfs.ids",
     "callfs.crc_digests",
     "callfs.ssh_keys",
+    "callfs.media_types",
     "callfs.passive_types",
     "callfs.tokens",
 )

@@ -2,11 +2,11 @@
 
 import hashlib
 import io
-import mimetypes
 from collections.abc import Callable, Iterable, Iterator
 from typing import BinaryIO
 
 from callfs.client import calls
+from callfs.media_types import type_of_name
 
 CHUNK_BYTES = 256 * 1024
 DEFAULT_CONTENT_TYPE = "application/octet-stream"
@@ -172,7 +172,4 @@ def read_chunk(read: Callable[[int], bytes], size: int = CHUNK_BYTES) -> bytes:
 
 def content_type_of(path: str) -> str:
     """Guess the content type from the file extension."""
-    content_type, encoding = mimetypes.guess_type(path.rpartition("/")[2])
-    if encoding is not None:
-        return "application/gzip" if encoding == "gzip" else DEFAULT_CONTENT_TYPE
-    return content_type or DEFAULT_CONTENT_TYPE
+    return type_of_name(path) or DEFAULT_CONTENT_TYPE

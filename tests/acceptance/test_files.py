@@ -58,8 +58,8 @@ class TestGet:
         assert answer["Repr-Digest"] == digest_of(b"hello")
 
     def test_content_type_unknown(self, alice: Client, home: str) -> None:
-        """A file uploaded without a type is application/octet-stream."""
-        path = alice.stored(f"{home}/page.html", b"<p>")
+        """A file uploaded without a type or a known extension is application/octet-stream."""
+        path = alice.stored(f"{home}/page.unknown", b"<p>")
         assert alice.get(path)["Content-Type"] == "application/octet-stream"
 
     def test_empty_file(self, alice: Client, home: str) -> None:

@@ -17,6 +17,22 @@ def shows(page, name):
     expect(page.locator("#viewer h2").first).to_have_text(name)
 
 
+def test_files_that_are_typed_by_their_names_run_no_script(page, daemon, alice, home):
+    script = "<script>localStorage.ran = 'yes'</script>"
+    alice.stored(f"{home}/a.html", script.encode())
+    alice.stored(f"{home}/b.svg", f'<svg xmlns="http://www.w3.org/2000/svg">{script}</svg>'.encode())
+    page.wait_for_selector("text=2 items")
+    entry(page, "a.html").click()
+    expect(page.locator("#viewer")).to_contain_text(script)
+    button(page, "Next").click()
+    shows(page, "b.svg")
+    with page.context.browser.new_page(extra_http_headers=alice.authorization, ignore_https_errors=True) as tab:
+        for name in ("a.html", "b.svg"):
+            assert tab.goto(f"{daemon.origin}/v1/files{home}/{name}").status == 200
+            assert tab.evaluate("origin") == "null"
+    assert page.evaluate("localStorage.ran") is None
+
+
 def test_kinds(page, alice, home):
     store(alice, f"{home}/a.png", picture(), "image/png")
     store(alice, f"{home}/b.html", b"<script>document.title = 'bad'</script>", "text/html")

@@ -124,7 +124,12 @@ def test_stat(files: Client, home: str) -> None:
 
 @pytest.mark.parametrize(
     ("name", "kind"),
-    [("a.jpg", "image/jpeg"), ("a.tar.gz", "application/gzip"), ("a", "application/octet-stream")],
+    [
+        ("a.jpg", "image/jpeg"),
+        ("a.tar.gz", "application/gzip"),
+        ("a", "application/octet-stream"),
+        ("Re: offer #12.pdf", "application/pdf"),
+    ],
 )
 def test_content_type_by_name(files: Client, home: str, name: str, kind: str) -> None:
     """Without a content type the ending of the name counts."""

@@ -25,6 +25,7 @@ from callfs.fs.write.encryption import refuse_plaintext
 from callfs.fs.write.ordering import apply_in_order, check_not_superseded
 from callfs.fs.write.spec import WriteSpec
 from callfs.ids import new_content_id
+from callfs.media_types import type_of_name
 from callfs.metadata.commands import CreateFile, PutFile, Written
 from callfs.metadata.decisions.namespace.create import PlannedWrite
 from callfs.metadata.storage.stored import Goal
@@ -253,7 +254,7 @@ class Publisher:
             goal=content.goal,
             is_guess=content.is_guess,
             preconditions=conditions,
-            content_type=spec.content_type,
+            content_type=spec.content_type or type_of_name(self.path),
             headers=headers,
             mode=spec.mode,
             mtime=spec.mtime,

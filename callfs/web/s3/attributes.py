@@ -69,6 +69,7 @@ async def attributes_from(request: S3Request, path: str, headers: Mapping[str, s
             stored[name] = _storable(name, _without_aws_chunked(value) if name == "content-encoding" else value)
         elif name == "content-type" and (content_type := representation.storable_content_type(value)) is None:
             stored[name] = _storable(name, value)  # Amazon accepts any text, but other front ends cannot serve it
+            content_type = DEFAULT_CONTENT_TYPE if stored[name] else None  # it is declared, so the name has no say
         elif name == "x-amz-storage-class" and value not in _STORAGE_CLASSES:
             raise S3Error("InvalidStorageClass", "the storage class must be STANDARD or REDUCED_REDUNDANCY")
         elif name == "x-amz-acl" or name.startswith("x-amz-grant-"):

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from callfs.errors import ChecksumMismatch, PeerUnavailable, PreconditionFailed
 from callfs.fs.types import OpenFile
 from callfs.fs.write.spec import Source, WriteSpec, digests_of_copy
+from callfs.media_types import type_of_name
 from callfs.metadata import user_attributes
 from callfs.metadata.buckets.objects import etag_of
 from callfs.metadata.buckets.settings import has_default_encryption
@@ -171,7 +172,7 @@ async def _replace_attributes(request: S3Request, inode: Inode, new: ObjectAttri
     cleared = dict.fromkeys((*_HEADER_NAMES, user_attributes.ALL_TAGS, user_attributes.ALL_METADATA), "")
     changes = AttributeChanges(
         mtime=request.services.now(),
-        content_type=new.content_type or DEFAULT_CONTENT_TYPE,
+        content_type=new.content_type or type_of_name(inode.path) or DEFAULT_CONTENT_TYPE,
         headers=cleared | new.headers,
     )
     unchanged = replace(IN_BUCKET, if_match=(inode.etag or "",))

@@ -66,7 +66,7 @@ async def put_directory(request: S3Request, path: str, given: attributes.ObjectA
     """Create the directory that stands for a key with a trailing slash."""
     if RETENTION in given.headers:
         raise S3Error("InvalidRequest", "a key that ends with '/' is a directory, and cannot be locked")
-    is_default = given.content_type in (None, attributes.DIRECTORY_TYPE)
+    is_default = given.content_type in (None, attributes.DIRECTORY_TYPE) or "content-type" in given.headers
     headers = given.headers if is_default else given.headers | {"content-type": given.content_type or ""}
     conditions = attributes.write_conditions(request.headers)
     return await request.fs.buckets.put_marker(request.principal, path, headers, conditions)

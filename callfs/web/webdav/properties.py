@@ -6,10 +6,9 @@ The XML for each entry is kept compact, because Windows shows a directory as emp
 megabyte.
 """
 
-import mimetypes
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import cache, lru_cache
+from functools import lru_cache
 from urllib.parse import quote
 from xml.sax.saxutils import escape, quoteattr  # nosec B406
 
@@ -17,6 +16,7 @@ from msgspec.structs import replace
 
 from callfs import paths
 from callfs.fs.write.spec import CHECKSUMS_HEADER
+from callfs.media_types import type_of_name
 from callfs.metadata.decisions.tree.properties import property_names
 from callfs.model import DEFAULT_CONTENT_TYPE, Inode, InodeType, Principal
 from callfs.permissions import may_read_entry
@@ -55,19 +55,13 @@ def _resource_type(inode: Inode) -> str:
     return "<D:collection/>" if inode.is_directory else ""
 
 
-@cache
-def _types_by_extension() -> Mapping[str, str]:
-    """Return Python's own table. The system's tables would differ between nodes."""
-    return mimetypes.MimeTypes().types_map[True]
-
-
 def _content_type(inode: Inode) -> str | None:
     """Return the stored type, or else a guess, because file managers choose previews by this property."""
     if inode.is_directory:
         return None
     if inode.content_type is not None:
         return escape(inode.content_type)
-    return _types_by_extension().get(inode.path[inode.path.rfind(".") :].lower(), DEFAULT_CONTENT_TYPE)
+    return type_of_name(inode.path) or DEFAULT_CONTENT_TYPE
 
 
 def _checksums(inode: Inode) -> str | None:

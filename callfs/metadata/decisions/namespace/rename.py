@@ -18,6 +18,7 @@ import msgspec
 from callfs import paths
 from callfs.errors import BadRequest, DirectoryNotEmpty, InvalidPath, PermissionDenied
 from callfs.grants import settings_of
+from callfs.media_types import type_of_name
 from callfs.metadata import system_attributes, user_attributes
 from callfs.metadata.commands import Move, Moved
 from callfs.metadata.decisions.effects import (
@@ -135,6 +136,9 @@ def move(command: Move, facts: Facts) -> Decision:
         moved = as_moved(moved, actor, command.at, inode.path, command.at, command.principal.is_undoing)
     else:
         moved = with_last_move(moved, None)
+    if moved.content_type is None and not moved.is_directory and type_of_name(inode.path) is None:
+        # Many clients upload under a temporary name, such as site.css.filepart.
+        moved = msgspec.structs.replace(moved, content_type=type_of_name(command.destination))
     moved, effects = move_effects(command, moved, ancestors, lookup, facts, None, succession)
     privacy = track_privacy(facts, inode, moved, lookup.ancestors)
     result = _result(command, moved, lookup.inode, succession, facts)
