@@ -21,6 +21,7 @@ from callfs.fs.buckets.version_listing import Entry, version_cursor
 from callfs.jobs.leases import Lease
 from callfs.jobs.services import new_job
 from callfs.metadata.buckets.multipart import key_of
+from callfs.metadata.buckets.objects import is_implicit
 from callfs.metadata.buckets.settings import BUCKET_SETTINGS, record_name
 from callfs.metadata.buckets.versioning import DAY, Version, is_versioned
 from callfs.metadata.buckets.versions import fingerprint
@@ -220,11 +221,13 @@ class _BucketPass:
 
     async def _visit_current(self, key: str, entry: Entry, rules: Sequence[Rule]) -> None:
         file = entry.inode
-        if file is None or file.is_directory:
+        if file is None or (expiry := expiry_of(rules, key, file, self._day)) is None or expiry[0] > self._now:
             return
-        if (expiry := expiry_of(rules, key, file, self._day)) is not None and expiry[0] <= self._now:
+        if not file.is_directory:
             await self._expire(file.path, None, fingerprint(file))
             await self._buckets.prune(self._principal, paths.parent(file.path))
+        elif is_implicit(file) or await self._count(self._buckets.expire_marker(self._principal, file)):
+            await self._buckets.prune(self._principal, file.path)
 
     async def _visit_noncurrent(
         self, key: str, entry: Entry, successor: Entry, newer_versions: int, rules: Sequence[Rule]

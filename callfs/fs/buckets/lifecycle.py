@@ -11,6 +11,7 @@ from callfs.fs.context import FileContext
 from callfs.metadata.buckets.settings import BUCKET_SETTINGS, SetBucketSetting, record_name, setting_names
 from callfs.metadata.buckets.times import object_time
 from callfs.metadata.buckets.versioning import DAY
+from callfs.metadata.decisions.buckets.directories import is_prunable, without_marker
 from callfs.metadata.history.periods import current_since
 from callfs.metadata.user_attributes import tags_in
 from callfs.model import Inode, Principal
@@ -24,6 +25,7 @@ class Filter(msgspec.Struct, frozen=True, omit_defaults=True):
     The conditions that an object must all meet. The sizes are exclusive bounds.
 
     :param form: how the client wrote it: ``Prefix`` without a filter, a ``Filter``, or a filter with ``And``.
+    :param slashes: the leading slashes that the client wrote before the prefix. No key has them.
     """
 
     form: str = "Filter"
@@ -31,6 +33,7 @@ class Filter(msgspec.Struct, frozen=True, omit_defaults=True):
     tags: dict[str, str] = {}
     larger_than: int | None = None
     smaller_than: int | None = None
+    slashes: str = ""
 
     def matches(self, key: str, file: Inode | None = None) -> bool:
         """Return whether a file matches. Without one, it stands for something empty that has no tags."""
@@ -103,7 +106,9 @@ def due_at(start: int, days: int, day: int = DAY) -> int:
 
 
 def expiry_of(rules: Sequence[Rule], key: str, file: Inode, day: int = DAY) -> tuple[int, Rule] | None:
-    """Return when a current version expires, and the rule that is due first."""
+    """Return when a current version or a directory's key expires, and the rule that is due first."""
+    if file.is_directory and not is_prunable(without_marker(file)):
+        return None  # it has settings of its own
     # A version that becomes current again keeps its time, but must not expire at once.
     start = max(object_time(file), current_since(file), min(file.mtime, file.ctime))
     found = [

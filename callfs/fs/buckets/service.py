@@ -7,6 +7,7 @@ from functools import partial
 from itertools import compress
 from typing import Any
 
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from callfs import paths
@@ -18,6 +19,7 @@ from callfs.errors import (
     FileNotFound,
     NotADirectory,
     PermissionDenied,
+    PreconditionFailed,
 )
 from callfs.fs import namespace
 from callfs.fs.access import Waypoints, access_to, find_object, is_waypoint
@@ -41,8 +43,10 @@ from callfs.metadata.buckets.directories import (
 )
 from callfs.metadata.buckets.objects import bucket_of
 from callfs.metadata.buckets.settings import BUCKET_SETTINGS, SetBucketSetting, record_name, setting_names
+from callfs.metadata.buckets.times import object_time
+from callfs.metadata.buckets.versioning import SECOND
 from callfs.metadata.decisions.buckets.directories import is_prunable
-from callfs.model import NO_PRECONDITIONS, Inode, Level, Preconditions, Principal
+from callfs.model import IN_BUCKET, NO_PRECONDITIONS, Inode, Level, Preconditions, Principal
 from callfs.permissions import Access, check_scope, may_read_entry
 from callfs.runtime.deferreds import gather_all
 from callfs.runtime.in_flight import map_in_order
@@ -243,6 +247,21 @@ class Buckets:
             )
         except NotADirectory:
             raise FileNotFound(f"{path} is not a directory") from None
+
+    async def expire_marker(self, principal: Principal, directory: Inode) -> None:
+        """
+        Make a listed directory implicit, so that :meth:`prune` removes it once it is empty.
+
+        :raises callfs.errors.FileNotFound: it has been replaced, or its entries have changed.
+        """
+        unchanged = replace(IN_BUCKET, if_modified_at=object_time(directory) // SECOND * SECOND)
+        command = DropDirectoryMarker(
+            at=self._context.now(), principal=principal, path=directory.path, preconditions=unchanged
+        )
+        try:
+            await self._context.background.shield(self._context.metadata.apply(command))
+        except NotADirectory, PreconditionFailed:
+            raise FileNotFound(f"the expired key {directory.path}/ has changed") from None
 
     async def prune(self, principal: Principal, *directories: str) -> None:
         """

@@ -4,6 +4,8 @@ import secrets
 from collections.abc import Sequence
 from urllib.parse import quote
 
+from msgspec.structs import replace
+
 from callfs.fs.buckets.lifecycle import Filter, Rule, expiry_of
 from callfs.metadata import user_attributes
 from callfs.metadata.buckets.versioning import DAY
@@ -11,6 +13,7 @@ from callfs.model import Inode, Level
 from callfs.web.messages import Response
 from callfs.web.s3.content import read_xml
 from callfs.web.s3.errors import S3Error, invalid_argument, not_implemented
+from callfs.web.s3.keys import without_root
 from callfs.web.s3.operations import BUCKET, Operations
 from callfs.web.s3.request import S3Request
 from callfs.web.s3.xml import Node, Xml, element, malformed, timestamp, xml_response
@@ -76,9 +79,9 @@ async def expiration_headers(request: S3Request, inode: Inode) -> dict[str, str]
 
 def expiration_under(rules: Sequence[Rule], request: S3Request, inode: Inode) -> dict[str, str]:
     """Like :func:`expiration_headers`, given the bucket's rules."""
-    if not rules or inode.is_directory or "versionId" in request.query:
+    if not rules or "versionId" in request.query:
         return {}
-    expiry = expiry_of(rules, inode.path[len(request.bucket_path) + 1 :], inode)
+    expiry = expiry_of(rules, inode.path[len(request.bucket_path) + 1 :] + "/" * inode.is_directory, inode)
     if expiry is None or not is_representable(expiry[0]):
         return {}
     rule_id = quote(expiry[1].id, safe=" /")
@@ -147,7 +150,7 @@ def _parse_filter(rule: Node) -> Filter:
     if prefix is not None and node is not None:
         raise malformed("a rule cannot have both a Filter and a Prefix")
     if node is None:
-        return Filter("Filter" if prefix is None else "Prefix", _checked_prefix(prefix))
+        return _with_prefix(Filter("Filter" if prefix is None else "Prefix"), prefix)
     if len(node.only("And", *_CONDITIONS).nodes) > 1:
         raise malformed("a Filter with several conditions needs And")
     node = (node.child("And") or node).only(*_CONDITIONS)
@@ -166,13 +169,19 @@ def _parse_filter(rule: Node) -> Filter:
         raise S3Error(
             "InvalidRequest", "ObjectSizeGreaterThan must be at least 0, and less than ObjectSizeLessThan"
         )
-    return Filter(node.name, _checked_prefix(node.text("Prefix")), tags, larger, smaller)
+    return _with_prefix(Filter(node.name, None, tags, larger, smaller), node.text("Prefix"))
 
 
-def _checked_prefix(prefix: str | None) -> str | None:
-    if prefix is not None and len(prefix.encode()) > _MAX_PREFIX_BYTES:
+def _with_prefix(conditions: Filter, prefix: str | None) -> Filter:
+    """Return a filter with a prefix, which loses its leading slashes as keys do."""
+    if prefix is None:
+        return conditions
+    if len(prefix.encode()) > _MAX_PREFIX_BYTES:
         raise S3Error("InvalidRequest", f"a prefix can have at most {_MAX_PREFIX_BYTES} bytes")
-    return prefix
+    if prefix and not prefix.strip("/"):
+        raise invalid_argument("Prefix", prefix, "matches no key; use an empty prefix for all objects")
+    stripped = without_root(prefix)
+    return replace(conditions, prefix=stripped, slashes=prefix.removesuffix(stripped))
 
 
 def _rule_element(rule: Rule) -> Xml:
@@ -195,10 +204,11 @@ def _rule_element(rule: Rule) -> Xml:
 
 
 def _filter_element(conditions: Filter) -> Xml:
+    prefix = element("Prefix", conditions.prefix and conditions.slashes + conditions.prefix)
     if conditions.form == "Prefix":
-        return element("Prefix", conditions.prefix)
+        return prefix
     children = (
-        element("Prefix", conditions.prefix),
+        prefix,
         *(element("Tag", element("Key", key), element("Value", value)) for key, value in conditions.tags.items()),
         element("ObjectSizeGreaterThan", conditions.larger_than),
         element("ObjectSizeLessThan", conditions.smaller_than),

@@ -108,6 +108,8 @@ class _Statement:
         """Return whether the statement names the bucket itself, and its patterns of keys."""
         names_bucket, patterns, arn = False, [], _ARN + self._bucket
         for resource in self._strings("Resource", self._elements.get("Resource")):
+            if resource.startswith(arn + "//"):
+                raise self._malformed(f"has the resource {resource[:128]!r}, but keys lose their leading slashes")
             if resource.startswith(arn + "/"):
                 patterns.append(self._pattern(resource[len(arn) + 1 :]))
             elif resource in (arn, arn + "*"):

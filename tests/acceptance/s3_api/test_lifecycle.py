@@ -1,5 +1,6 @@
 """Lifecycle rules. A day of the shared daemon lasts one second."""
 
+import json
 import re
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
@@ -85,6 +86,7 @@ def test_invalid_rules(s3, bucket):
         (400, "InvalidArgument", {"Expiration": {"Date": PAST + timedelta(hours=1)}}),
         (400, "InvalidArgument", {"ID": "x" * 256, **ONE_DAY}),
         (400, "InvalidArgument", {"ID": "a", **ONE_DAY}, {"ID": "a", **ONE_DAY}),
+        (400, "InvalidArgument", {"Filter": {"Prefix": "/"}, **ONE_DAY}),
         (400, "InvalidRequest", {}),
         (400, "InvalidRequest", {"Filter": {"And": {"Tags": [TAG, TAG]}}, **ONE_DAY}),
         (400, "InvalidRequest", {"Filter": {"Tag": TAG}, "Expiration": {"ExpiredObjectDeleteMarker": True}}),
@@ -105,6 +107,36 @@ def test_the_expiration_header(s3, bucket):
     for operation in (s3.head_object, s3.get_object):
         assert operation(Bucket=bucket, Key="logs/k")["Expiration"] == header
     assert "Expiration" not in s3.put_object(Bucket=bucket, Key="k")
+
+
+def test_the_keys_of_directories_expire_unless_they_have_settings(s3, alice, bucket):
+    for key in ("cam/day1/", "cam/day1/a.mp4", "cam/empty/", "cam/private/", "cam/shared/", "cam/new/", "kept/"):
+        s3.put_object(Bucket=bucket, Key=key)
+    s3.put_object(Bucket=bucket, Key="mixed/", Tagging="kind=log")
+    s3.put_object(Bucket=bucket, Key="mixed/kept")
+    alice.stored(alice.made(f"/{bucket}/cam/made") + "/b.mp4")
+    assert alice.patch(f"/{bucket}/cam/new", destination=f"/{bucket}/cam/renamed").status == 200
+    assert alice.patch(f"/{bucket}/cam/private", mode="0700").status == 200
+    call(alice, "PATCH", f"/v1/grants/{bucket}/cam/shared", grants={"user:bob": "read"})
+    later = {"Filter": {"Prefix": "kept/"}, "Expiration": {"Days": 1000}}
+    set_rules(s3, bucket, {"Filter": {"Prefix": "cam/"}, **ONE_DAY}, {"Filter": {"Tag": TAG}, **ONE_DAY}, later)
+    eventually(lambda: keys(s3, bucket) == ["cam/private/", "cam/shared/", "kept/", "mixed/kept"])
+    eventually(lambda: "Expiration" in s3.head_object(Bucket=bucket, Key="kept/"))
+    assert "Expiration" not in s3.head_object(Bucket=bucket, Key="cam/shared/")
+
+
+def test_a_prefix_loses_its_leading_slashes_as_keys_do(s3, bucket):
+    for key in ("/cam/a.mp4", "/kept"):
+        s3.put_object(Bucket=bucket, Key=key)
+    s3.create_multipart_upload(Bucket=bucket, Key="/cam/b.mp4")
+    aborts = {"AbortIncompleteMultipartUpload": {"DaysAfterInitiation": 1}}
+    rules = set_rules(s3, bucket, {"Filter": {"Prefix": "/cam/"}, **ONE_DAY, **aborts})
+    assert s3.get_bucket_lifecycle_configuration(Bucket=bucket)["Rules"] == rules
+    eventually(lambda: keys(s3, bucket) == ["kept"] and "Uploads" not in s3.list_multipart_uploads(Bucket=bucket))
+    statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject"}
+    policy = {"Version": "2012-10-17", "Statement": [statement | {"Resource": f"arn:aws:s3:::{bucket}//cam/*"}]}
+    with refused(400, "MalformedPolicy"):
+        s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps(policy))
 
 
 def test_only_matching_objects_and_uploads_expire(s3, alice, bucket):

@@ -122,8 +122,12 @@ def drop_directory_marker(command: DropDirectoryMarker, facts: Facts) -> Decisio
     old = access.inode
     if not is_implicit(old):
         check_preconditions(old, command.preconditions, access.chain[:-1])
-    new = with_attribute(_as_marker(old, None), IMPLICIT, "1")
-    return Decision(None, _change(command, access, new, facts).effects)
+    return Decision(None, _change(command, access, without_marker(old), facts).effects)
+
+
+def without_marker(directory: Inode) -> Inode:
+    """Return a directory as it is after :class:`DropDirectoryMarker`."""
+    return with_attribute(_as_marker(directory, None), IMPLICIT, "1")
 
 
 def _as_marker(directory: Inode, headers: dict[str, str] | None) -> Inode:
