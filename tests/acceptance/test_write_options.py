@@ -246,6 +246,17 @@ def test_an_entity_tag_in_the_if_header(requests, kind):
     assert send({"If": f"([{etag}])"})
 
 
+@pytest.mark.parametrize("replaces", [False, True])
+@pytest.mark.parametrize("kind", ["copy_from", "background_copy", "webdav_copy"])
+def test_a_copy_keeps_the_modification_time(requests, kind, replaces):
+    client = requests.client
+    assert client.patch(requests.source, mtime=MODIFIED["X-CallFS-MTime"]).status == 200
+    if replaces:
+        client.stored(requests.path, OLD)
+    assert getattr(requests, kind)({})
+    assert client.head(requests.path)["X-CallFS-MTime"] == MODIFIED["X-CallFS-MTime"]
+
+
 @pytest.mark.parametrize("method", ["PATCH", "MOVE"])
 def test_a_move_checks_that_its_destination_is_private(requests, method):
     def move(directory):

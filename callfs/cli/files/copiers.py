@@ -123,19 +123,19 @@ class RemoteCopier:
 
     :param overwrite: whether to replace existing files.
     :param share: whether a file that is not private itself gets the readers of its new directory.
-    :param keep_mtime: whether a copy gets the modification time of its source. It then passes through this machine.
+    :param relays: whether a copy passes through this machine even within one server.
     """
 
     source: RemoteTree
     target: RemoteTree
     overwrite: bool
     share: bool = False
-    keep_mtime: bool = False
+    relays: bool = False
 
     def copy(self, item: Item, path: str, progress: Progress, *, intent: str | None, is_new: bool) -> str | None:
         """See :meth:`Copier.copy`."""
         client, source, target = self.target.client, self.source.locate(item.path), self.target.locate(path)
-        is_same_server = client is self.source.client and not self.keep_mtime
+        is_same_server = client is self.source.client and not self.relays
         if_private = self.target.private_above(path)
         exists = FileAlreadyExists if is_same_server else (FileAlreadyExists, PreconditionFailed)
         with hint(() if self.overwrite else exists, FORCE_HINT):
@@ -147,7 +147,6 @@ class RemoteCopier:
                     overwrite=self.overwrite,
                     private=_as_flag(intent),
                     if_private=if_private,
-                    keep_mtime=self.keep_mtime,
                     progress=progress,
                 )
                 return _result(entry, intent)

@@ -86,7 +86,7 @@ class Task:
         copier: Copier = (
             Downloader(source, target)
             if isinstance(target, LocalTree)
-            else RemoteCopier(source, target, overwrite=True, keep_mtime=True)
+            else RemoteCopier(source, target, overwrite=True, relays=True)
         )
         options, inherited = replace(self.options, selection=selection), self.servers.copy_intent(self.source)
         with suppress(FileNotFound, FileNotFoundError):

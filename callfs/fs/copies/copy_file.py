@@ -78,7 +78,7 @@ async def copy_file(
     context: FileContext, principal: Principal, source: str, path: str, spec: WriteSpec, share: bool = False
 ) -> Written:
     """
-    Copy a file's content and its stored headers.
+    Copy a file's content, its stored headers and its mtime.
 
     The copy has the content that the source had at one point in time, and must match the source's digest.
     Without an intent, a replaced file keeps its readers, and a new one is private if the source is or if it leaves
@@ -209,6 +209,7 @@ def with_content_of(source: Inode, spec: WriteSpec) -> WriteSpec:
         content_type=source.content_type,
         headers=of_content(source.headers),
         content_id=source.content_id,
+        mtime=source.mtime,
     )
 
 

@@ -65,7 +65,7 @@ class RetainedEntry(msgspec.Struct, frozen=True):
         opened = await open_with_retry(self.context, self._find)
         with closing(opened.reader):
             inode = opened.inode
-            spec = replace(with_content_of(inode, spec), mode=self._mode(inode), mtime=inode.mtime, content_id=None)
+            spec = replace(with_content_of(inode, spec), mode=self._mode(inode), content_id=None)
             return await copy_content(Write(Publisher(self.context, principal, path, spec)), opened, inode.size)
 
     async def is_deleted(self) -> bool:

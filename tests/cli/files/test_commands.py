@@ -179,6 +179,16 @@ def test_sources_behind_a_link(run: Run, folder: Path, home: str) -> None:
     assert run("ls", home).stdout == "far/\nlink/\n"
 
 
+def test_copies_keep_modification_times(run: Run, files: Client, folder: Path, home: str) -> None:
+    """As with put and get, a photo keeps its date."""
+    (folder / "photo").write_text("text")
+    os.utime(folder / "photo", (1.55e9, 1.55e9))
+    run("put", "photo", f"{home}/docs/")
+    run("cp", f"{home}/docs/photo", f"{home}/single")
+    run("cp", "-r", f"{home}/docs", f"{home}/tree")
+    assert {files.stat(f"{home}/{name}").mtime.timestamp() for name in ("single", "tree/photo")} == {1.55e9}
+
+
 def test_copy_of_a_path_with_a_dot(run: Run, folder: Path, home: str) -> None:
     """The source of a copy can be written in any way that the server understands."""
     (folder / "f").write_text("text")
