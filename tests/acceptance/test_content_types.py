@@ -26,7 +26,9 @@ def send(requests, kind, headers):
     requests.path = f"{requests.directory}/site.CSS"
     if kind != "link":
         return getattr(requests, kind)(headers)
-    link = call(requests.client, "POST", "/v1/links/generate", path=requests.directory, kind="upload")
+    link = call(
+        requests.client, "POST", "/v1/links/generate", path=requests.directory, kind="upload", expiry_seconds=60
+    )
     target = f"/download/{link['url'].rpartition('/')[2]}/site.CSS"
     with closing(requests.daemon.client(None)) as nobody:
         return nobody.request("PUT", target, b"x", headers).status < 300
@@ -92,8 +94,8 @@ def test_every_way_out_has_the_sandbox(requests, name, expected):
     client, path = requests.client, f"{requests.bucket}/{name}"
     assert client.put(path, b"<script>alert(1)</script>").status == 201
 
-    def link(target):
-        order = json.dumps({"path": target, "expiry_seconds": 60, "max_uses": 100}).encode()
+    def link(target, **options):
+        order = json.dumps({"path": target, "expiry_seconds": 60, "max_uses": 100, **options}).encode()
         return "/download/" + client.request("POST", "/v1/links/generate", order).json()["url"].rpartition("/")[2]
 
     with closing(requests.daemon.client("carol")) as admin, closing(requests.daemon.client(None)) as nobody:
@@ -105,6 +107,6 @@ def test_every_way_out_has_the_sandbox(requests, name, expected):
             (nobody.request, f"/public{path}"),
         ):
             assert (read("GET", target)["Content-Type"], treatments(read, target)) == (expected, {SANDBOXED})
-        for target in (link(path), f"{link(requests.bucket)}/{name}"):
+        for target in (link(path), f"{link(requests.bucket, kind='download')}/{name}"):
             answer = nobody.request("GET", target)
             assert (answer.body, treatment(answer)) == (client.content(path), SANDBOXED)

@@ -1,6 +1,7 @@
 """The commands for files, on a real daemon."""
 
 import json
+import os
 import re
 import subprocess
 import sys
