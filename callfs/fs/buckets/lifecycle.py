@@ -12,6 +12,7 @@ from callfs.metadata.buckets.settings import BUCKET_SETTINGS, SetBucketSetting, 
 from callfs.metadata.buckets.times import object_time
 from callfs.metadata.buckets.versioning import DAY
 from callfs.metadata.decisions.buckets.directories import is_prunable, without_marker
+from callfs.metadata.history.lineage import stay_of
 from callfs.metadata.history.periods import current_since
 from callfs.metadata.user_attributes import tags_in
 from callfs.model import Inode, Principal
@@ -110,7 +111,7 @@ def expiry_of(rules: Sequence[Rule], key: str, file: Inode, day: int = DAY) -> t
     if file.is_directory and not is_prunable(without_marker(file)):
         return None  # it has settings of its own
     # A version that becomes current again keeps its time, but must not expire at once.
-    start = max(object_time(file), current_since(file), min(file.mtime, file.ctime))
+    start = max(object_time(file), current_since(file), stay_of(file).since, min(file.mtime, file.ctime))
     found = [
         (rule.date if rule.date is not None else due_at(start, rule.days or 0, day), rule)
         for rule in rules

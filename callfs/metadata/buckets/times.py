@@ -20,6 +20,8 @@ from callfs.model import Inode
 
 def object_time(inode: Inode) -> int:
     """Return the time of an object. A live one must have passed through :func:`with_arrival`."""
+    if inode.is_directory:  # it has no content for a client to compare
+        return min(inode.mtime, inode.ctime)
     if (version_id := version_id_of(inode)) != NULL:
         # The ID starts with the time of the commit. A version keeps it when newer ones are deleted.
         return min(int(version_id[:16], 16), inode.ctime)

@@ -91,7 +91,9 @@ class Move:
         found = {}
         for listed in client.list_objects_v2(Bucket=self.bucket).get("Contents", ()):
             response = client.get_object(Bucket=self.bucket, Key=(key := listed["Key"]))
-            found[key] = {name: response.get(name) for name in (*HEADERS, "LastModified")}
+            # An imported object has the time of the import, and that of its source as the file's own date.
+            date = int(response["Metadata"].pop("mtime", response["LastModified"].timestamp()))
+            found[key] = {name: response.get(name) for name in HEADERS} | {"Date": date}
             found[key] |= {"Body": response["Body"].read(), "Tags": self.tags(client, key)}
         return found
 
