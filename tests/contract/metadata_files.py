@@ -14,6 +14,7 @@ from callfs.errors import (
     PreconditionFailed,
 )
 from callfs.metadata.commands import Condemn
+from callfs.metadata.system_attributes import of_content
 from callfs.model import LocalPlacement, Preconditions, Principal, S3Placement
 from tests.contract.metadata_base import StoreTests
 from tests.support.commands import ADMIN, NODE
@@ -236,10 +237,11 @@ class HeaderContract(StoreTests):
         changes = {"cache-control": "", "content-language": "de"}
         changed = {"content-encoding": "gzip", "content-language": "de"}
         moved = await self.apply(self.make.change("/d/f", headers=changes))
-        assert (await self.existing("/d/f")).headers == moved.inode.headers == changed
+        assert (await self.existing("/d/f")).headers == moved.inode.headers
+        assert of_content(moved.inode.headers) == changed
         await self.refused(self.make.change("/d", headers=changes), BadRequest)
         await self.apply(self.make.put("/d/f"))
-        assert (await self.existing("/d/f")).headers is None
+        assert of_content((await self.existing("/d/f")).headers) is None
 
 
 class RemovalContract(StoreTests):
