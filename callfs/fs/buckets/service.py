@@ -44,8 +44,8 @@ from callfs.metadata.buckets.directories import (
 from callfs.metadata.buckets.objects import bucket_of
 from callfs.metadata.buckets.settings import BUCKET_SETTINGS, SetBucketSetting, record_name, setting_names
 from callfs.metadata.buckets.times import object_time
-from callfs.metadata.buckets.versioning import SECOND
 from callfs.metadata.decisions.buckets.directories import is_prunable
+from callfs.metadata.history.policy import SECOND
 from callfs.model import IN_BUCKET, NO_PRECONDITIONS, Inode, Level, Preconditions, Principal
 from callfs.permissions import Access, check_scope, may_read_entry
 from callfs.runtime.deferreds import gather_all
