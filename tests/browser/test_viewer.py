@@ -26,7 +26,7 @@ def test_files_that_are_typed_by_their_names_run_no_script(page, daemon, alice, 
     expect(page.locator("#viewer")).to_contain_text(script)
     button(page, "Next").click()
     shows(page, "b.svg")
-    with page.context.browser.new_page(extra_http_headers=alice.authorization, ignore_https_errors=True) as tab:
+    with page.context.browser.new_page(extra_http_headers=alice.authorization(), ignore_https_errors=True) as tab:
         for name in ("a.html", "b.svg"):
             assert tab.goto(f"{daemon.origin}/v1/files{home}/{name}").status == 200
             assert tab.evaluate("origin") == "null"
