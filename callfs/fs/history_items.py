@@ -47,6 +47,8 @@ from callfs.permissions import Access
 Position = tuple[str, ...]
 
 _PAGE_SIZE = 200
+_MAX_FACTS = 2000
+"""The size at which a reader empties its cache, which would otherwise grow with each file of a tree."""
 _AT, _BELOW = "at", "below"
 
 
@@ -372,6 +374,8 @@ class ItemReader:
             hidden = (await self._metadata.get_chain(top.path + relative))[ITEM_DEPTH:] if top.is_directory else ()
         if not hidden or hidden[-1].path != top.path + relative:
             return None
+        if self._facts.count > _MAX_FACTS:
+            self._facts.forget()
         place = await self._facts.run(partial(locate, self._facts, hidden))
         inode = with_inherited_gaps(place.chain[-1], hidden[:-1])
         return FoundItem(inode, hidden[-1].path, retained, place, access_to_item(self._principal, place))

@@ -56,6 +56,11 @@ class Prefetched:
                 method, *arguments = missing.args
                 self._facts[missing.args] = await getattr(self._metadata, method)(*arguments)
 
+    @property
+    def count(self) -> int:
+        """The number of cached facts."""
+        return len(self._facts)
+
     def forget(self) -> None:
         """Empty the cache."""
         self._facts.clear()

@@ -1,5 +1,6 @@
 """Erasing a path: the orders for the nodes, the pending work, and the cost."""
 
+import tracemalloc
 from dataclasses import replace
 from unittest.mock import AsyncMock, Mock
 
@@ -7,6 +8,8 @@ from twisted.internet.defer import fail, succeed
 from twisted.internet.task import deferLater
 
 from callfs.errors import FileNotFound, PeerUnavailable
+from callfs.fs import history_items
+from callfs.fs.erase import survey
 from callfs.fs.policies import PolicyChange
 from callfs.fs.types import MoveRequest
 from callfs.fs.uploads.plan import PARTIAL, Part, UploadPlan
@@ -268,3 +271,26 @@ class TestErase(EngineCase):
             return sum(not key.startswith("job/") for key, _ in rows)
 
         assert await cost([]) == await cost([f"eve{number}" for number in range(20)])
+
+    async def test_the_memory_for_a_version_is_little_more_than_its_name(self):
+        self.patch(history_items, "_PAGE_SIZE", 10)
+        self.patch(history_items, "_MAX_FACTS", 20)
+        await self.put("/app/file")
+        policy = PolicyChange(history=HistoryPolicy(keep=3600, overwrites=True))
+        await self.filesystem.policies.change(ADMIN, "/app", policy)
+
+        async def peak_bytes(files):
+            for number in range(2 * files):
+                await self.put(f"/app/{files}/{number // 2}")
+            await self.filesystem.session(ADMIN).move(MoveRequest(source=f"/app/{files}", destination="/app/eve"))
+            tracemalloc.start()
+            try:
+                assert (await self.erase("/app/eve")).items == files
+                return tracemalloc.get_traced_memory()[1]
+            finally:
+                tracemalloc.stop()
+
+        self.patch(survey, "_PAGE_SIZE", 10)
+        await peak_bytes(5)  # fills the caches of the process
+        few, many = await peak_bytes(40), await peak_bytes(240)
+        assert (many - few) / 200 < 1000

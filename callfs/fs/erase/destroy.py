@@ -6,7 +6,7 @@ after an interruption: the history below a directory is found through that direc
 """
 
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from functools import partial
 from itertools import batched
 
@@ -26,7 +26,7 @@ from callfs.metadata.buckets.versions import DeleteObject
 from callfs.metadata.commands import Command, TakeApart, WriteRecords
 from callfs.metadata.history.items import UPLOADS, retained_of, upload_name
 from callfs.metadata.history.lineage import ARRIVALS
-from callfs.metadata.history.traces import trace_keys
+from callfs.metadata.history.traces import Trace, trace_keys
 from callfs.metadata.records import DropRecords, key_range, truncated
 from callfs.model import NO_PRECONDITIONS, ROOT_INODE_ID, Inode, Principal
 
@@ -111,11 +111,15 @@ async def _purge(context: FileContext, principal: Principal, hidden_paths: Seque
 
 
 async def _drop_traces(context: FileContext, principal: Principal, path: str) -> None:
-    traces = await traces_within(context.metadata, principal, path)
-    for batch in batched(traces, _BATCH_SIZE, strict=False):
-        keys = [key for trace in batch for key in trace_keys(trace)]
-        writes = tuple(DropRecords(*key_range(key)) for key in keys)
-        await _apply_and_pause(context, WriteRecords(at=context.now(), lock="traces", writes=writes))
+    async with aclosing(traces_within(context.metadata, principal, path)) as traces:
+        while True:
+            batch = list[Trace]()
+            while len(batch) < _BATCH_SIZE and (trace := await anext(traces, None)) is not None:
+                batch.append(trace)
+            if not batch:
+                return
+            writes = tuple(DropRecords(*key_range(key)) for each in batch for key in trace_keys(each))
+            await _apply_and_pause(context, WriteRecords(at=context.now(), lock="traces", writes=writes))
 
 
 async def take_apart_removed_trees(context: FileContext) -> None:

@@ -1,8 +1,9 @@
 """Finds what erasing a path destroys, and refuses the operation unless all of that may be destroyed."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
 from dataclasses import dataclass, field
+from itertools import groupby
 
 from msgspec.structs import replace
 
@@ -13,7 +14,6 @@ from callfs.fs.context import FileContext
 from callfs.fs.history_items import FoundItem, ItemReader
 from callfs.metadata.buckets.versioning import (
     VERSIONS,
-    Version,
     access_as_live,
     lock_in,
     version_id_of,
@@ -21,7 +21,7 @@ from callfs.metadata.buckets.versioning import (
 )
 from callfs.metadata.decisions.tree.write_locks import locked_error
 from callfs.metadata.history.access import access_to_item
-from callfs.metadata.history.items import Kind, index_name
+from callfs.metadata.history.items import Kind, index_name, item_path
 from callfs.metadata.history.lineage import ARRIVALS, known_paths
 from callfs.metadata.history.policy import firm_keep
 from callfs.metadata.history.traces import Trace
@@ -40,6 +40,8 @@ _PAGE_SIZE = 1000
 class Survey:
     """
     The entries at and below a path, as far as the commands that destroy them need to name them.
+
+    It keeps only names, about 100 bytes for each version, because a tree can have very many.
 
     :param upload_user: the only user whose uploads the principal may delete, or ``None`` for all users.
     :param live: the inode at the path, if there is one.
@@ -66,6 +68,10 @@ class Survey:
         """Whether the path has no entries, versions or items."""
         return self.live is None and not (self.versions or self.items or self.own_items)
 
+    def release(self) -> None:
+        """Free the memory of the names."""
+        self.versions, self.directories, self.items, self.own_items = [], [], [], []
+
 
 async def _check_may_erase(context: FileContext, principal: Principal, path: str) -> Access:
     """
@@ -90,11 +96,13 @@ async def survey(context: FileContext, principal: Principal, path: str, earlier:
     """
     Find the entries at and below a path.
 
-    :param earlier: the same operation's previous survey.
+    :param earlier: the same operation's previous survey, which is released.
     :raises callfs.errors.Conflict: firm retention, an object lock or a legal hold protects one of them.
     :raises callfs.errors.PermissionDenied: the principal may not destroy one of them.
     :raises callfs.errors.ResourceLocked: a WebDAV client has locked one of them.
     """
+    if earlier is not None:
+        earlier.release()
     chain = await context.metadata.get_chain(path)
     if earlier is not None and chain[-1].path != path:  # the principal's grant may have ended with the directory
         found = Survey(upload_user=earlier.upload_user)
@@ -119,13 +127,12 @@ async def survey(context: FileContext, principal: Principal, path: str, earlier:
     return found
 
 
-async def traces_within(metadata: IMetadataStore, principal: Principal, path: str) -> list[Trace]:
-    """Return the traces that belong at or below a path, and that a principal can see."""
-    return [
-        trace
-        async for trace, entry in _traces(metadata, path)
-        if access_to_item(principal, entry.place) is not None
-    ]
+async def traces_within(metadata: IMetadataStore, principal: Principal, path: str) -> AsyncGenerator[Trace]:
+    """Yield the traces that belong at or below a path, and that a principal can see."""
+    async with aclosing(_traces(metadata, path)) as traces:
+        async for trace, entry in traces:
+            if access_to_item(principal, entry.place) is not None:
+                yield trace
 
 
 async def unused_arrivals(metadata: IMetadataStore, path: str) -> list[Stored[tuple[str, int]]]:
@@ -143,7 +150,7 @@ async def unused_arrivals(metadata: IMetadataStore, path: str) -> list[Stored[tu
     return arrivals
 
 
-async def _traces(metadata: IMetadataStore, path: str) -> AsyncIterator[tuple[Trace, FoundItem]]:
+async def _traces(metadata: IMetadataStore, path: str) -> AsyncGenerator[tuple[Trace, FoundItem]]:
     async with aclosing(ItemReader(metadata, _EVERYTHING, _BEFORE_ANY_EXPIRY).traces(path, True)) as traces:
         async for _, each in traces:
             if each is not None and paths.is_within(each[1].place.path, path):
@@ -152,22 +159,23 @@ async def _traces(metadata: IMetadataStore, path: str) -> AsyncIterator[tuple[Tr
 
 async def _add_versions(context: FileContext, principal: Principal, path: str, found: Survey) -> None:
     """Add the noncurrent versions and the delete markers. Deleting the oldest first promotes none of them."""
-    metadata, versions = context.metadata, dict[str, Version]()
-    for prefix in (index_name(path), truncated(paths.subtree_start(path))):
-        versions |= {each.name: each.value async for each in VERSIONS.read_all(metadata, prefix)}
-    for version in reversed(versions.values()):
-        if not paths.is_within(version.path, path):
-            continue
-        access = access_as_live(principal, await metadata.get_chain(version.path), version.as_inode())
-        if access is None:
-            found.has_hidden = True
-            continue
-        if not access.may_destroy(0):
-            raise _not_managed(path)
-        # The record lacks the locks that were set after the version became noncurrent.
-        if version.file is not None and (file := await metadata.get(version.item_path)) is not None:
-            _check_no_object_lock(file, path, context.earliest())
-        found.versions.append((version.path, version.id))
+    metadata, own, below = context.metadata, index_name(path), truncated(paths.subtree_start(path))
+    for prefix in (below,) if own.startswith(below) else (own, below):  # a long path is truncated
+        async for record in VERSIONS.read_all(metadata, prefix):
+            if not paths.is_within((version := record.value).path, path):
+                continue
+            access = access_as_live(principal, await metadata.get_chain(version.path), version.as_inode())
+            if access is None:
+                found.has_hidden = True
+                continue
+            if not access.may_destroy(0):
+                raise _not_managed(path)
+            # The record lacks the locks that were set after the version became noncurrent.
+            if version.file is not None and (file := await metadata.get(version.item_path)) is not None:
+                _check_no_object_lock(file, path, context.earliest())
+            is_same_path = found.versions and found.versions[-1][0] == version.path  # they then share the string
+            found.versions.append((found.versions[-1][0] if is_same_path else version.path, version.id))
+    found.versions.reverse()
 
 
 async def _add_live(context: FileContext, top: Inode, found: Survey) -> None:
@@ -185,18 +193,24 @@ async def _add_live(context: FileContext, top: Inode, found: Survey) -> None:
 
 async def _add_history(context: FileContext, principal: Principal, path: str, found: Survey) -> None:
     """Add the items that belong there now. The versions of a file that was moved away have followed it."""
-    metadata, items = context.metadata, dict[str, FoundItem]()
+    metadata, deleted = context.metadata, set[str]()
     async with aclosing(ItemReader(metadata, _EVERYTHING, _BEFORE_ANY_EXPIRY).scan(path, True)) as scan:
         async for _, item in scan:
-            if item is not None and paths.is_within(item.place.path, path):
-                items[item.hidden_path] = item
-    # A version is found through its file, and a deleted entry through the directories that were deleted later.
-    for item in sorted(items.values(), key=lambda each: (each.retained.kind is not Kind.OVERWRITTEN, each.version)):
-        if not await _admit(metadata, principal, path, item, found):
-            continue
-        if item.is_firm and item.retained.expires_at > context.earliest():
-            raise Conflict(f"{path} has history under firm retention, so it can't be erased until that expires")
-        (found.own_items if item.place.path == path else found.items).append(item.hidden_path)
+            if item is None or not paths.is_within(item.place.path, path):
+                continue
+            if not await _admit(metadata, principal, path, item, found):
+                continue
+            if item.is_firm and item.retained.expires_at > context.earliest():
+                raise Conflict(f"{path} has history under firm retention, so it can't be erased until that expires")
+            (found.own_items if item.place.path == path else found.items).append(item.hidden_path)
+            if item.retained.kind is not Kind.OVERWRITTEN:
+                deleted.add(item.hidden_path)
+    for hidden_paths in (found.items, found.own_items):
+        hidden_paths.sort()
+        hidden_paths[:] = (each for each, _ in groupby(hidden_paths))  # an item can be found under two paths
+        # A version is found through its file, and a deleted entry through the directories that were deleted later.
+        hidden_paths.sort(key=lambda each: paths.name(item_path(each)))
+        hidden_paths.sort(key=deleted.__contains__)
 
 
 async def _admit(metadata: IMetadataStore, principal: Principal, path: str, item: FoundItem, found: Survey) -> bool:

@@ -58,7 +58,8 @@ async def _history_of(context: FileContext, item: Item) -> list[Item]:
             if found is None:
                 continue
             if any(each.id == item.inode.id for each in (*found.place.slot[:-1], *(found.place.file or ()))):
-                history[found.hidden_path] = found
+                # Its place would take several times the memory.
+                history[found.hidden_path] = Item(found.inode, found.hidden_path, found.retained)
     return list(history.values())
 
 
