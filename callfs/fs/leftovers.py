@@ -95,6 +95,11 @@ class Claim(NamedTuple):
     last_key_id: str | None
 
 
+def refusing_directory(refusal: QuotaExceeded | RateLimited) -> str:
+    """Return the directory that contains all uploads which can cause a refusal."""
+    return (isinstance(refusal, QuotaExceeded) and refusal.excess and refusal.excess[0]) or paths.ROOT
+
+
 async def in_the_way(
     context: FileContext,
     refusal: QuotaExceeded | RateLimited,
@@ -136,7 +141,7 @@ async def make_room(
     """
     is_of_directory = isinstance(refusal, QuotaExceeded) and bool(refusal.excess and refusal.excess[0])
     claims = []
-    for upload in await context.usage.uploads.all(context.metadata):
+    for upload in await context.usage.uploads.within(context.metadata, refusing_directory(refusal)):
         is_own = upload.uploader.user == user
         is_reserved = is_new_shared and is_own and upload.is_shared
         if upload.id != continued_id and (is_reserved or (continued_id if is_of_directory else is_own)):

@@ -100,7 +100,7 @@ class UnfinishedMultipart:
             return ()
         is_global = any(each.path == paths.ROOT for each in limited)
         found, buckets = [], dict[str, str | None]()
-        for each in await self._context.usage.uploads.all(self._context.metadata):
+        for each in await self._context.usage.uploads.within(self._context.metadata, limited[0].path):
             may_count = is_global or each.is_shared or (len(chain) > 1 and each.bucket_id == chain[1].id)
             if may_count and each.parts.bytes and each.id != upload_id:
                 other = await self._present_path(each.bucket_id, each.path, buckets)

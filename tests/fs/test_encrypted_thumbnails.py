@@ -33,8 +33,21 @@ def test_sources_are_hidden_and_survive_a_restart(tmp_path):
         cache.put("other", VALUE, b"bob's file")
         assert files_with(b"eve's file", tmp_path) == []
     with opened(tmp_path, KEYS[0]) as cache:
-        cache.remove([name for name, source in cache.sources("", 10) if source == b"eve's file"])
+        cache.remove([name for name, source in cache.unchecked("", 10) if source == b"eve's file"])
         assert (cache.get(NAME), cache.get("other")) == (None, VALUE)
+
+
+def test_places_are_hidden_and_survive_a_restart(tmp_path):
+    with opened(tmp_path, KEYS[0]) as cache:
+        cache.put(NAME, VALUE, b"source")
+        [(name, _)] = cache.unchecked("", 10)
+        cache.set_places({name: "/customer/avatar"})
+        cache.mark_changed(["/custom", "/customer/other"], "cursor")
+        assert files_with(b"customer", tmp_path) == []
+    with opened(tmp_path, KEYS[0]) as cache:
+        assert (cache.cursor(), cache.unchecked("", 10)) == ("cursor", [])
+        cache.mark_changed(["/customer"], "cursor")
+        assert cache.unchecked("", 10) == [(name, b"source")]
 
 
 def test_a_value_under_another_name_is_a_miss(tmp_path):

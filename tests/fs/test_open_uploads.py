@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from callfs.errors import QuotaExceeded, RateLimited
 from callfs.fs.buckets import multipart
+from callfs.fs.policies import PolicyChange
 from callfs.fs.upload_limits import Uploader
 from callfs.fs.usage.open_uploads import OpenUploads
 from callfs.metadata.commands import WriteRecords
@@ -14,7 +15,7 @@ from callfs.metadata.history.items import UPLOADS
 from callfs.metadata.records import DropRecords
 from callfs.model import Quota
 from tests.fs.test_shared_uploads import body, plan
-from tests.support.engine import ALICE, EngineCase
+from tests.support.engine import ADMIN, ALICE, EngineCase
 
 COUNT = 60
 
@@ -69,3 +70,13 @@ class TestOpenUploads(EngineCase):
         trim = DropRecords(CHANGES.prefix, (await CHANGES.read_last(self.store)).key)
         await self.store.apply(WriteRecords(at=self.now(), lock="feed", writes=(trim,)))
         assert await self.check_copy() == COUNT - 1
+
+    async def test_a_directory_quota_does_not_visit_the_uploads_elsewhere(self):
+        await self.put("/app/file")
+        await self.filesystem.policies.change(ADMIN, "/app", PolicyChange(child_quota={"bytes": 25}))
+        copy = self.filesystem.context.usage.uploads
+        self.patch(copy, "all", lambda _: self.fail("all uploads were listed"))
+        first, second = [await self.elsewhere.create(ALICE, plan(10, f"/app/eve/{name}")) for name in "ab"]
+        await self.refused(QuotaExceeded, self.here.create(ALICE, plan(10, "/app/eve/c")))
+        await self.here.receive(ALICE, first.id, 0, body(bytes(10)))
+        assert [each.id for each in await copy.within(self.store, "/app/eve")] == [second.id]

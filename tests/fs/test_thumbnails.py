@@ -15,14 +15,16 @@ from twisted.python.threadpool import ThreadPool
 
 from callfs.backends.interfaces import ContentReader
 from callfs.errors import ServerBusy, ServiceUnavailable, UnsupportedMediaType
+from callfs.fs import namespace
+from callfs.fs.feed_entries import latest_cursor
 from callfs.fs.read import open_by_id
-from callfs.fs.thumbnails import decoder, generator, recent
+from callfs.fs.thumbnails import decoder, generator, outdated, recent
 from callfs.fs.thumbnails.cache import FILE_NAME, MAX_MEMORY_BYTES, Cache
 from callfs.fs.thumbnails.recent import RecentThumbnails
 from callfs.fs.thumbnails.service import Thumbnails, order_for
 from callfs.fs.thumbnails.types import Thumbnail, Variant
-from callfs.fs.types import OpenFile
-from callfs.model import Principal
+from callfs.fs.types import MoveRequest, OpenFile
+from callfs.model import NO_PRECONDITIONS, Principal
 from callfs.runtime.deferreds import shielded
 from callfs.runtime.fair_queue import Queues
 from callfs.runtime.requesters import Client
@@ -96,21 +98,71 @@ class TestGenerator(EngineCase):
         self.gate = Deferred()
         running = self.request(erased)
         await deferLater(reactor, 0)  # the previous job releases its turn
-        await self.generator.remove_outdated(self.store.get_by_id)
+        await self.generator.remove_outdated(self.store, lambda: None)
         self.release()
         await running
         await gatherResults([self.request(erased), self.request(other)])
         assert self.opened == ["/eve2/a", "/eve/a", "/eve/a"]
 
     async def test_only_thumbnails_of_existing_content_stay(self):
-        self.patch(generator, "_PAGE_SIZE", 2)
+        self.patch(outdated, "_PAGE_SIZE", 2)
         kept, replaced = await self.image("/kept"), await self.image("/replaced")
         await gatherResults([self.request(kept), self.request(replaced)])
         await self.image("/replaced")
         self.cache.put("gone", b"", f"{'1' * 32} {kept.content_id}".encode())
         self.cache.put("unknown", b"")
-        await self.generator.remove_outdated(self.store.get_by_id)
-        assert [name.partition("-")[0] for name, _ in self.cache.sources("", 10)] == [kept.content_id]
+        await self.generator.remove_outdated(self.store, lambda: None)
+        assert self.cache.count(10) == 1
+        assert self.cache.get(order_for(kept, Variant(320), Client("user", "alice", "")).key)
+
+    async def cached(self, path):
+        """Store a file, and cache a thumbnail that is named by its first path."""
+        inode = (await self.put(path)).inode
+        self.cache.put(path, b"thumbnail", f"{inode.id} {inode.content_id}".encode())
+
+    async def lookups_of(self, work):
+        with patch.object(self.store.inner, "get_by_id", wraps=self.store.inner.get_by_id) as lookup:
+            await work(self.store, lambda: None)
+        return lookup.call_count
+
+    async def remove(self, path):
+        await namespace.remove(self.filesystem.context, USER, path, True, False, NO_PRECONDITIONS, permanent=True)
+
+    async def test_only_the_thumbnails_of_changed_files_are_checked(self):
+        for number in range(30):
+            await self.cached(f"/app/eve{number}/avatar")
+        for path in ("/app/eve/avatar", "/app/eve/leaves/photo", "/incoming/arrives/photo"):
+            await self.cached(path)
+        assert await self.lookups_of(self.generator.remove_outdated) == 33
+        session = self.filesystem.session(USER)
+        await session.move(MoveRequest(source="/app/eve/leaves", destination="/app/left"))
+        await session.move(MoveRequest(source="/incoming/arrives", destination="/app/eve/arrived"))
+        assert await self.lookups_of(self.generator.remove_outdated) == 2
+        await self.remove("/app/eve")
+        assert await self.lookups_of(self.generator.remove_outdated) == 2
+        assert (self.cache.count(100), self.cache.get("/app/eve/leaves/photo")) == (31, b"thumbnail")
+        await self.put("/app/left/photo", b"replaced")
+        assert await self.lookups_of(self.generator.remove_outdated) == 1
+        assert self.cache.count(100) == 30
+
+    async def test_all_thumbnails_are_checked_if_the_feed_has_lost_the_cursor(self):
+        for path in ("/eve/avatar", "/bob/avatar"):
+            await self.cached(path)
+        await self.lookups_of(self.generator.remove_outdated)
+        await self.remove("/eve")
+        self.cache.mark_changed([], f"{(await latest_cursor(self.store)).position}-{'0' * 16}")
+        assert await self.lookups_of(self.generator.remove_outdated) == 2
+        assert (self.cache.get("/eve/avatar"), self.cache.get("/bob/avatar")) == (None, b"thumbnail")
+
+    async def test_a_backlog_is_not_left_to_the_next_erasure(self):
+        self.patch(outdated, "MAX_BACKLOG", 5)
+        await self.lookups_of(self.generator.remove_outdated)
+        for number in range(6):
+            await self.cached(f"/bob/{number}")
+        assert [await self.lookups_of(self.generator.keep_up) for _ in range(2)] == [6, 0]
+        await self.cached("/bob/late")
+        assert await self.lookups_of(self.generator.keep_up) == 0
+        assert await self.lookups_of(self.generator.remove_outdated) == 1
 
     async def test_order_of_work(self):
         """Identical requests share a job, abandoned jobs are dropped, and large sizes come first."""
@@ -252,15 +304,19 @@ class TestCache:
         with closing(Cache(tmp_path, 1 << 20, lambda _: 0)) as cache:
             cache.put("older", b"older content")
         with closing(sqlite3.connect(tmp_path / FILE_NAME)) as database:
-            database.execute("DROP TABLE sources")
+            database.executescript("DROP TABLE sources; DROP TABLE places; DROP TABLE feed")
         with closing(Cache(tmp_path, 1 << 20, lambda _: 0)) as cache:
             cache.put("erased", b"erased content", b"eve")
             cache.put("kept", b"kept", b"bob")
-            assert cache.sources("", 10) == [("erased", b"eve"), ("kept", b"bob"), ("older", None)]
+            assert cache.cursor() is None
+            cache.mark_changed(["/"], "cursor")
+            assert cache.unchecked("", 10) == [("erased", b"eve"), ("kept", b"bob"), ("older", None)]
             cache.remove(["erased", "older"])
             assert cache.get("kept") == b"kept"
             assert not [each for each in tmp_path.iterdir() if b" content" in each.read_bytes()]
-        assert Cache(tmp_path, 0, lambda _: 0).sources("", 10) == []  # a disabled cache can have a file from before
+        assert (
+            Cache(tmp_path, 0, lambda _: 0).unchecked("", 10) == []
+        )  # a disabled cache can have a file from before
         assert not list(tmp_path.iterdir())
 
     @pytest.fixture

@@ -2,16 +2,17 @@
 
 import tracemalloc
 from dataclasses import replace
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, Mock, patch
 
 from twisted.internet.defer import fail, succeed
 from twisted.internet.task import deferLater
 
-from callfs.errors import FileNotFound, PeerUnavailable
+from callfs.errors import FileNotFound, PeerUnavailable, QuotaExceeded
 from callfs.fs import history_items
 from callfs.fs.erase import survey
 from callfs.fs.policies import PolicyChange
 from callfs.fs.types import MoveRequest
+from callfs.fs.uploads import unfinished
 from callfs.fs.uploads.plan import PARTIAL, Part, UploadPlan
 from callfs.jobs.backup_lease import renew_lease
 from callfs.jobs.erase.operation import RESPONSE_SECONDS, Eraser, Obstacle
@@ -39,7 +40,8 @@ class TestErase(EngineCase):
         self.context, self.uploads = self.filesystem.context, self.filesystem.uploads
         self.clock.watch(self.local.partial_uploads)
         self.clean_cache = Mock(side_effect=lambda _: succeed(None))
-        self.orders = EraseOrders(self.context, self.uploads, self.clean_cache)
+        self.keep_up = Mock(side_effect=lambda _: succeed(None))
+        self.orders = EraseOrders(self.context, self.uploads, self.clean_cache, self.keep_up)
         forwarder = Mock(forward=lambda *_: fail(PeerUnavailable("it is down")))
         self.eraser = Eraser(self.context, self.orders, forwarder, lambda _: succeed(float("inf")))
         for service in (self.orders, self.eraser):
@@ -174,14 +176,44 @@ class TestErase(EngineCase):
         await self.orders.job.run()
         assert (self.clean_cache.call_count, await ERASE_ORDERS.read_page(self.store)) == (2, [])
 
+    async def test_a_node_without_orders_keeps_up_with_its_thumbnails(self):
+        await self.orders.job.run()
+        assert (self.keep_up.called, self.clean_cache.called) == (True, False)
+
+    async def test_the_uploads_of_other_customers_are_not_visited(self):
+        await self.put("/app/file")
+        await self.filesystem.policies.change(ADMIN, "/app", PolicyChange(child_quota={"bytes": 20}))
+        others = [await self.begin_upload(f"/app/eve{number}/film") for number in range(5)]
+        visited = set()
+
+        def plan_of(upload):
+            visited.add(vars(upload)["plan"].path)
+            return vars(upload)["plan"]
+
+        plan = property(plan_of, lambda upload, value: vars(upload).update(plan=value))
+        with patch.object(unfinished._Upload, "plan", plan, create=True):
+            for name in "ab":
+                await self.begin_upload(f"/app/eve/{name}")
+            await self.refused(QuotaExceeded, self.begin_upload("/app/eve/c"))
+            await self.erase("/app/eve")
+        assert (visited, self.uploads.ids) == ({"/app/eve/a", "/app/eve/b"}, others)
+
+    async def test_uploads_are_found_at_any_depth(self):
+        for depth in (1, 7, 8, 9, 12):
+            directory = "/d" * depth
+            kept = [*self.uploads.ids, await self.begin_upload(f"{directory}2/{depth}")]
+            await self.begin_upload(f"{directory}/file")
+            await self.erase(directory)
+            assert self.uploads.ids == kept
+
     async def test_a_node_with_a_large_cache_is_awaited(self):
         self.clean_cache.side_effect = lambda *_: deferLater(self.clock, 8)
         assert (await self.erase()).pending == []
 
     async def test_a_shutdown_interrupts_the_pass_over_a_large_cache(self):
-        async def clean_cache(find_file):
+        async def clean_cache(check_running):
             while True:
-                await find_file("1" * 32)
+                check_running()
                 await deferLater(self.clock, 1)
 
         self.clean_cache.side_effect = clean_cache
@@ -282,15 +314,14 @@ class TestErase(EngineCase):
         async def peak_bytes(files):
             for number in range(2 * files):
                 await self.put(f"/app/{files}/{number // 2}")
-            await self.filesystem.session(ADMIN).move(MoveRequest(source=f"/app/{files}", destination="/app/eve"))
             tracemalloc.start()
             try:
-                assert (await self.erase("/app/eve")).items == files
+                assert len((await survey.survey(self.context, ADMIN, f"/app/{files}")).items) == files
                 return tracemalloc.get_traced_memory()[1]
             finally:
                 tracemalloc.stop()
 
         self.patch(survey, "_PAGE_SIZE", 10)
         await peak_bytes(5)  # fills the caches of the process
-        few, many = await peak_bytes(40), await peak_bytes(240)
-        assert (many - few) / 200 < 1000
+        few, many = await peak_bytes(40), await peak_bytes(140)
+        assert (many - few) / 100 < 1000

@@ -23,7 +23,7 @@ from callfs.daemon.space import build_early_purge, build_early_tiering
 from callfs.daemon.storage import (
     SharedBucket,
 )
-from callfs.fs.thumbnails.generator import FindFile
+from callfs.fs.thumbnails.outdated import CheckRunning
 from callfs.jobs.bucket.archived import ArchiveAlarm
 from callfs.jobs.bucket.location import UnconfiguredBucketWatch
 from callfs.jobs.charges import ChargeJob
@@ -288,12 +288,13 @@ def _add_erase_jobs(
     holds: BucketHolds,
     cache_keeper: CacheKeeper | None,
 ) -> Eraser:
-    async def clean_caches(find_file: FindFile) -> None:
-        await files.thumbnail_generator.remove_outdated(find_file)
+    async def clean_caches(check_running: CheckRunning) -> None:
+        await files.thumbnail_generator.remove_outdated(storage.metadata, check_running)
         if cache_keeper is not None:
             await cache_keeper.remove_deleted()
 
-    orders = EraseOrders(storage, files.filesystem.uploads, clean_caches)
+    keep_up = partial(files.thumbnail_generator.keep_up, storage.metadata)
+    orders = EraseOrders(storage, files.filesystem.uploads, clean_caches, keep_up)
     jobs.add("the erase orders", orders)
     forwarder = PeerRequestForwarder(adapters.peer_clients.peers, config.server.file_op_timeout)
     eraser = Eraser(files.filesystem.context, orders, forwarder, holds.held_from)

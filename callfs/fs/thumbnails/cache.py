@@ -9,15 +9,18 @@ the key number, and a database with another number is replaced. The context of a
 ``callfs thumbnail <entity tag>``, and its row is named by an HMAC of that context.
 
 Each entry notes its *source*, so that it can be deleted once its file is gone. An entry without one may belong to
-any file.
+any file. It also notes that file's *place*: a digest for each level of its path, so that the places in a tree have
+a common prefix and reveal no name. An entry with an empty place is *unchecked*; see
+:mod:`callfs.fs.thumbnails.outdated`.
 """
 
+import hashlib
 import hmac
 import os
 import shutil
 import sqlite3
 import threading
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -44,8 +47,13 @@ PRAGMA secure_delete = ON;
 CREATE TABLE IF NOT EXISTS entries (key TEXT PRIMARY KEY, value BLOB NOT NULL);
 CREATE TABLE IF NOT EXISTS uses (position INTEGER PRIMARY KEY, key TEXT NOT NULL UNIQUE);
 CREATE TABLE IF NOT EXISTS sources (key TEXT PRIMARY KEY, source BLOB NOT NULL) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS places (key TEXT PRIMARY KEY, place BLOB NOT NULL) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS by_place ON places (place, key);
+CREATE TABLE IF NOT EXISTS feed (id INTEGER PRIMARY KEY, cursor TEXT NOT NULL);
 """
-_SOURCES = "SELECT key, source FROM uses LEFT JOIN sources USING (key) WHERE key > ? ORDER BY key LIMIT ?"
+_UNCHECKED = """SELECT key, source FROM places INDEXED BY by_place LEFT JOIN sources USING (key)
+    WHERE place = x'' AND key > ? ORDER BY key LIMIT ?"""
+_LEVEL_BYTES = 8
 _TOUCH = "INSERT OR REPLACE INTO uses (key) VALUES (?)"
 _OLDEST = "SELECT key FROM uses ORDER BY position LIMIT 1"
 _USED_BYTES = """SELECT (page_count - freelist_count) * page_size
@@ -98,6 +106,7 @@ class Cache:
                 connection.execute(_TOUCH, (name,))
                 stored = self._encrypted(context_of("thumbnail-source", name), source)
                 connection.execute("INSERT OR REPLACE INTO sources VALUES (?, ?)", (name, stored))
+                connection.execute("INSERT OR REPLACE INTO places VALUES (?, x'')", (name,))
             while connection.execute(_USED_BYTES).fetchone()[0] > self._max_bytes:
                 if (oldest := connection.execute(_OLDEST).fetchone()) is None:
                     break
@@ -107,9 +116,9 @@ class Cache:
 
         return bool(self._in_transaction(write))
 
-    def sources(self, after_name: str, limit: int) -> list[tuple[str, bytes | None]]:
+    def unchecked(self, after_name: str, limit: int) -> list[tuple[str, bytes | None]]:
         """
-        Return a page of the entries' names, in order, each with its source if that is known.
+        Return a page of the unchecked entries' names, in order, each with its source if that is known.
 
         :raises OSError: the database can be neither read nor deleted.
         """
@@ -117,16 +126,61 @@ class Cache:
         def read(connection: sqlite3.Connection) -> list[tuple[str, bytes | None]]:
             return [
                 (name, stored and self._decrypted(context_of("thumbnail-source", name), stored))
-                for name, stored in connection.execute(_SOURCES, (after_name, limit))
+                for name, stored in connection.execute(_UNCHECKED, (after_name, limit))
             ]
 
         return self._work_or_delete(read) or []
+
+    def count(self, limit: int) -> int:
+        """Return the number of entries, or ``limit`` if there are more. Raises like :meth:`unchecked`."""
+        query = "SELECT count(*) FROM (SELECT 1 FROM uses LIMIT ?)"
+        return self._work_or_delete(lambda connection: int(connection.execute(query, (limit,)).fetchone()[0])) or 0
+
+    def cursor(self) -> str | None:
+        """Return the last cursor that :meth:`mark_changed` has stored. Raises like :meth:`unchecked`."""
+        rows = self._work_or_delete(lambda connection: connection.execute("SELECT cursor FROM feed").fetchall())
+        return str(rows[0][0]) if rows else None
+
+    def mark_changed(self, changed_paths: Collection[str], cursor: str) -> None:
+        """Make the entries at and below some paths unchecked, and store a cursor. Raises like :meth:`remove`."""
+
+        def mark(connection: sqlite3.Connection) -> bool:
+            for start in map(self._place, changed_paths):
+                if start:
+                    bounds = start, start + b"\xff" * (_LEVEL_BYTES + 1)
+                    connection.execute("UPDATE places SET place = x'' WHERE place BETWEEN ? AND ?", bounds)
+                else:  # the root, which also covers the entries that have no row yet
+                    connection.execute("INSERT OR REPLACE INTO places SELECT key, x'' FROM uses")
+            connection.execute("INSERT OR REPLACE INTO feed VALUES (0, ?)", (cursor,))
+            return True
+
+        self._work_or_delete(mark)
+
+    def set_places(self, paths_by_name: Mapping[str, str]) -> None:
+        """Note the paths of some entries' files. Raises like :meth:`remove`."""
+
+        def write(connection: sqlite3.Connection) -> bool:
+            rows = [(self._place(path), name) for name, path in paths_by_name.items()]
+            connection.executemany("UPDATE places SET place = ? WHERE key = ?", rows)
+            return True
+
+        self._work_or_delete(write)
+
+    def _place(self, path: str) -> bytes:
+        key = b""
+        if self._key is not None:
+            key = hmac.digest(self._key.naming_key, context_of("thumbnail-place", ""), "sha256")
+        digest, place = hashlib.blake2b(key=key, digest_size=_LEVEL_BYTES), bytearray()
+        for name in filter(None, path.split("/")):
+            digest.update(f"/{name}".encode())
+            place += digest.digest()
+        return bytes(place)
 
     def remove(self, names: Collection[str]) -> None:
         """
         Delete some entries, and leave no copy of them or of evicted ones in the files.
 
-        :param names: names that :meth:`sources` has returned.
+        :param names: names that :meth:`unchecked` has returned.
         :raises OSError: the database can be neither changed nor deleted.
         """
 
@@ -246,6 +300,7 @@ def _delete_entry(connection: sqlite3.Connection, name: str) -> None:
     connection.execute("DELETE FROM entries WHERE key = ?", (name,))
     connection.execute("DELETE FROM uses WHERE key = ?", (name,))
     connection.execute("DELETE FROM sources WHERE key = ?", (name,))
+    connection.execute("DELETE FROM places WHERE key = ?", (name,))
 
 
 def _number(key: Key | None) -> int:

@@ -1,7 +1,7 @@
 """The queue of thumbnails to generate. A node has one, so its limits apply to all workers together."""
 
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredList, DeferredQueue
@@ -13,18 +13,15 @@ from callfs.encryption.keys import Key
 from callfs.errors import CallFSError, ContentLost, ServerBusy, ServiceUnavailable
 from callfs.fs.thumbnails.cache import Cache
 from callfs.fs.thumbnails.decoder import Decoder
+from callfs.fs.thumbnails.outdated import CheckRunning, Pass
 from callfs.fs.thumbnails.types import LARGE, NoThumbnail, Order, Result, Thumbnail, decode_result, encode
 from callfs.fs.types import OpenFile
-from callfs.model import Inode
+from callfs.metadata.interfaces import IMetadataStore
 from callfs.runtime import requesters
 from callfs.runtime.deferreds import Mutex, returns_deferred
 from callfs.runtime.fair_queue import FairQueue, Queues, Turn
-from callfs.runtime.in_flight import filter_in_order
 from callfs.runtime.requesters import Client, Requester
 from callfs.runtime.threads import JobRunner
-
-FindFile = Callable[[str], Awaitable[Inode | None]]
-"""A function that returns the inode with an ID."""
 
 MAX_QUEUED = 250
 """The number of one client's requests that may wait for small thumbnails, and again for large ones."""
@@ -35,7 +32,6 @@ _STALLED_SECONDS = 0.2
 _JOB_COST = 64
 """The cost of a job that needs a decoder. A stalled job costs 1, which also limits the number of those."""
 _MAX_STARTED_PER_CLIENT = 16
-_PAGE_SIZE = 500
 
 _log = Logger()
 
@@ -114,6 +110,7 @@ class Generator:
 
         self._queue = FairQueue(queues, "thumbnails", "decoder for thumbnails", capacity, ceiling, MAX_QUEUED)
         self._jobs: dict[str, _Job] = {}
+        self._passing = Mutex()
         self._changing = Mutex()  # a removal must not overtake a result that is on its way into the cache
 
     @returns_deferred
@@ -135,29 +132,26 @@ class Generator:
                 job.waiters[waiter] = queuing
         return await waiter
 
-    async def remove_outdated(self, find_file: FindFile) -> None:
+    async def remove_outdated(self, metadata: IMetadataStore, check_running: CheckRunning) -> None:
         """
-        Delete the thumbnails whose file is gone or has other content. This takes one lookup for each cached one.
-
-        A path cannot identify them, because a file may have been moved or copied before it was destroyed.
+        Delete the thumbnails whose file is gone or has other content.
 
         :raises callfs.errors.CallFSError: such thumbnails may still exist.
         """
-
-        async def is_outdated(entry: tuple[str, bytes | None]) -> bool:
-            inode_id, _, content_id = (entry[1] or b"").decode().partition(" ")
-            file = await find_file(inode_id) if inode_id else None
-            return file is None or file.content_id != content_id
-
         for job in self._jobs.values():
             if job.turn is not None:
                 job.is_cacheable = False
-        after_name = ""
-        while page := await self._use_cache_or_fail(self._cache.sources, after_name, _PAGE_SIZE):
-            if names := [name for name, _ in await filter_in_order(page, is_outdated)]:
-                await self._use_cache_or_fail(self._cache.remove, names)
-            after_name = page[-1][0]
-        await self._use_cache_or_fail(self._cache.remove, [])  # the write-ahead log can have evicted entries
+        async with self._passing:
+            await Pass(self._cache, self._use_cache_or_fail, metadata, check_running).run()
+
+    async def keep_up(self, metadata: IMetadataStore, check_running: CheckRunning) -> None:
+        """Do the work of :meth:`remove_outdated` in advance if much has piled up, so that its caller need not."""
+        if not self._pool.started:
+            return  # a node that serves no thumbnails starts no threads for them
+        async with self._passing:
+            with suppress(CallFSError):  # the next erasure reports a lasting failure
+                if await (work := Pass(self._cache, self._use_cache_or_fail, metadata, check_running)).is_due():
+                    await work.run()
 
     async def _use_cache_or_fail[T](self, method: Callable[..., T], *args: object) -> T:
         """Call a method of the cache under the current key, after the results that are on their way into it."""

@@ -7,6 +7,7 @@ from callfs.backends.interfaces import IPartialUpload
 from callfs.errors import MetadataUnavailable, PayloadTooLarge, QuotaExceeded
 from callfs.fs.context import FileContext, locked
 from callfs.fs.quotas import check_size
+from callfs.fs.upload_index import quota_scope
 from callfs.fs.uploads.errors import with_unfinished_uploads
 from callfs.fs.uploads.intake import Source, append_body
 from callfs.fs.uploads.plan import UploadPlan
@@ -41,7 +42,8 @@ class Reservation:
     """
     One upload's claim on the quotas.
 
-    :param others: returns the plan and the received or arriving bytes of each other unfinished upload on this node.
+    :param others: returns the plan and the received or arriving bytes of each other unfinished upload on this node
+        that may be in a directory.
     """
 
     def __init__(
@@ -49,19 +51,19 @@ class Reservation:
         context: FileContext,
         principal: Principal,
         plan: UploadPlan,
-        others: Callable[[], Iterable[tuple[UploadPlan, int]]],
+        others: Callable[[str], Iterable[tuple[UploadPlan, int]]],
     ) -> None:
         self._context = context
         self._principal = principal
         self._plan = plan
         self._others = others
 
-    def _reserved(self) -> list[tuple[str, int]]:
+    def _reserved(self, scope: str) -> list[tuple[str, int]]:
         plan = self._plan
         # A concatenation replaces its parts.
         return [
             (other.path, other.claimed_bytes(received))
-            for other, received in self._others()
+            for other, received in self._others(scope)
             if other.user == plan.user and not (plan.is_final and other.is_part)
         ]
 
@@ -73,9 +75,9 @@ class Reservation:
             chain = await context.metadata.get_chain(path) if path else ()
         except MetadataUnavailable:
             return None  # uploads continue during an outage, and the command that publishes them checks again
-        if principal.quota is None and not any(quotas_along(chain, path)):
+        if (scope := quota_scope(principal, chain, path)) is None:
             return None
-        reserved = self._reserved()
+        reserved = self._reserved(scope)
         existing = chain[-1] if chain and chain[-1].path == path else None
         try:
             return await check_size(context, principal, path, chain, existing, size, reserved)

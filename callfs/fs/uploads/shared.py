@@ -33,6 +33,7 @@ from callfs.fs.context import FileContext
 from callfs.fs.leftovers import make_room, with_room
 from callfs.fs.open_multipart import UnfinishedMultipart
 from callfs.fs.quotas import check_size
+from callfs.fs.upload_index import quota_scope
 from callfs.fs.uploads.appending import Append
 from callfs.fs.uploads.claims import claimed
 from callfs.fs.uploads.errors import (
@@ -61,7 +62,7 @@ from callfs.metadata.buckets.multipart import (
     upload_path,
 )
 from callfs.metadata.history.items import UPLOADS, retained_of
-from callfs.metadata.quotas import Totals, quotas_along
+from callfs.metadata.quotas import Totals
 from callfs.model import ROOT_INODE_ID, BlobRef, Inode, LocalPlacement, Principal
 from callfs.runtime.deferreds import Mutex
 from callfs.runtime.requesters import outliving
@@ -253,12 +254,12 @@ class SharedUploads:
         """Check that further bytes fit even if the user's own uploads reach their declared lengths."""
         context = self._context
         chain = await context.metadata.get_chain(plan.path) if plan.path else ()
-        if principal.quota is None and not any(quotas_along(chain, plan.path)):
+        if (scope := quota_scope(principal, chain, plan.path)) is None:
             return
         existing = chain[-1] if chain and chain[-1].path == plan.path else None
         others = [
             each
-            for each in await context.usage.uploads.all(context.metadata)
+            for each in await context.usage.uploads.within(context.metadata, scope)
             if each.is_shared and each.uploader.user == plan.user and not each.is_final
         ]
         reserved = [
@@ -302,7 +303,9 @@ class SharedUploads:
 
     async def _superseded_by(self, principal: Principal, new: UploadPlan) -> set[str]:
         context, plans = self._context, {}
-        for each in sorted(await context.usage.uploads.all(context.metadata), key=lambda each: each.id):
+        chain = await context.metadata.get_chain(new.path) if new.path else ()
+        scope = quota_scope(principal, chain, new.path) or paths.ROOT
+        for each in sorted(await context.usage.uploads.within(context.metadata, scope), key=lambda each: each.id):
             is_of_sender = each.uploader.user == new.user and new.sub in (None, each.uploader.sub)
             is_idle = (lock := self._requests.get(each.id)) is None or lock.is_free
             if each.is_shared and is_of_sender and is_idle and not each.is_final:

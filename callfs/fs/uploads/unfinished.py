@@ -14,6 +14,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 
+from callfs import paths
 from callfs.backends.interfaces import IPartialUpload, IPartialUploadStore
 from callfs.errors import (
     AuthenticationFailed,
@@ -32,7 +33,8 @@ from callfs.errors import (
     RetryableError,
 )
 from callfs.fs.context import FileContext
-from callfs.fs.leftovers import Claim, Endings, in_the_way, make_room
+from callfs.fs.leftovers import Claim, Endings, in_the_way, make_room, refusing_directory
+from callfs.fs.upload_index import UploadIndex, quota_scope
 from callfs.fs.upload_limits import UploadCounts, Uploader
 from callfs.fs.uploads.erased import check_not_erased
 from callfs.fs.uploads.errors import (
@@ -126,6 +128,7 @@ class UnfinishedUploads:
         self._expiry_seconds = expiry_seconds
         self._expiry = microseconds(expiry_seconds)
         self._open: dict[str, _Upload] = {}
+        self._index = UploadIndex()
         self._unreadable: dict[str, IPartialUpload] = {}
         self._counts = UploadCounts()
         self._expiry_job = PeriodicJob(
@@ -198,14 +201,16 @@ class UnfinishedUploads:
             if await endings.is_abandoned(key_id := upload.plan.last_key_id):
                 await self._remove_unless_resumed(upload_id, key_id)
 
-    async def remove_matching(self, matches: Callable[[UploadPlan], bool]) -> None:
+    async def remove_matching(self, tag: bytes, matches: Callable[[UploadPlan], bool]) -> None:
         """
         Delete the uploads whose plan matches. No permissions are checked.
 
+        :param tag: the tag of a path that contains all of them.
         :raises callfs.errors.ResourceLocked: one of them is being published.
         :raises callfs.errors.KeyUnavailable: the plan of an upload cannot be decrypted.
         """
-        for upload in [each for each in self._open.values() if matches(each.plan)]:
+        candidates = [self._open[each] for each in self._index.with_tag(tag)]
+        for upload in [each for each in candidates if matches(each.plan)]:
             await self._terminate(upload)
         for content in list(self._unreadable.values()):
             with suppress(ContentLost, msgspec.MsgspecError):
@@ -213,10 +218,14 @@ class UnfinishedUploads:
             if content.id in self._open and matches(self._open[content.id].plan):
                 await self._terminate(self._open[content.id])
 
+    def _within(self, directory: str) -> list[tuple[str, _Upload]]:
+        """Return the uploads that may be in a directory, with their IDs."""
+        return [(each, self._open[each]) for each in self._index.within(directory)]
+
     async def _make_room(self, refusal: QuotaExceeded | RateLimited, user: str) -> bool:
         """Delete a user's abandoned uploads that cause a refusal, and return whether there were any."""
         claims = {}
-        for upload_id, upload in self._open.items():
+        for upload_id, upload in self._within(refusing_directory(refusal)):
             if (plan := upload.plan).user == user:
                 size = plan.claimed_bytes(upload.content.size)
                 claims[upload_id] = Claim(upload_id, plan.path, size, plan.last_key_id)
@@ -226,9 +235,11 @@ class UnfinishedUploads:
 
     async def _remove_superseded(self, refusal: QuotaExceeded, principal: Principal, new: UploadPlan) -> bool:
         """Delete the superseded uploads that keep a new one from fitting, and return whether there were any."""
+        chain = await self.context.metadata.get_chain(new.path) if new.path else ()
+        sharing = self._within(quota_scope(principal, chain, new.path) or paths.ROOT)
         idle = {
             upload_id: upload
-            for upload_id, upload in sorted(self._open.items(), key=lambda item: with_key_number(item[0], 0))
+            for upload_id, upload in sorted(sharing, key=lambda item: with_key_number(item[0], 0))
             if upload.plan.user == new.user and upload.lock.is_free and not upload.is_publishing
         }
         plans = {upload_id: upload.plan for upload_id, upload in idle.items()}
@@ -447,8 +458,8 @@ class UnfinishedUploads:
     def _reservation(
         self, principal: Principal, plan: UploadPlan, ignored_ids: Collection[str] = ()
     ) -> Reservation:
-        def others() -> Iterator[tuple[UploadPlan, int]]:
-            for upload_id, each in self._open.items():
+        def others(directory: str) -> Iterator[tuple[UploadPlan, int]]:
+            for upload_id, each in self._within(directory):
                 if each.plan is not plan and upload_id not in ignored_ids:
                     yield each.plan, max(each.content.size, each.claimed_size)
 
@@ -559,6 +570,7 @@ class UnfinishedUploads:
     def _add(self, content: IPartialUpload, plan: UploadPlan) -> _Upload:
         upload = self._open[content.id] = _Upload(content, plan, TakeoverLock(self.context.clock))
         self._counts.add(Uploader(plan.user, plan.sub))
+        self._index.add(content.id, plan.target)
         self.context.metrics.unfinished_uploads(len(self._open))
         return upload
 
@@ -570,6 +582,7 @@ class UnfinishedUploads:
         _cancel_idle_timer(upload)
         if self._open.pop(upload.content.id, None) is not None:
             self._counts.add(Uploader(upload.plan.user, upload.plan.sub), -1)
+            self._index.remove(upload.content.id, upload.plan.target)
         self.context.metrics.unfinished_uploads(len(self._open))
 
     def _expires_at(self, upload: _Upload) -> int:

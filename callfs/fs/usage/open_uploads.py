@@ -13,6 +13,7 @@ import msgspec
 from callfs import paths
 from callfs.errors import CursorExpired
 from callfs.fs.feed_entries import Cursor, cursor_of, latest_cursor, read_after
+from callfs.fs.upload_index import UploadIndex
 from callfs.fs.upload_limits import UploadCounts, Uploader
 from callfs.metadata.buckets.multipart import state_of, upload_path
 from callfs.metadata.feed import Change, ChangeKind
@@ -90,6 +91,8 @@ class OpenUploads:
     def __init__(self) -> None:
         self._by_id: dict[str, UploadSummary] = {}
         self._counts = UploadCounts()
+        self._shared = UploadIndex()
+        self._in_buckets: set[str] = set()  # these have no lasting path, because a bucket can be renamed
         # The copy has all changes up to this cursor, and maybe later ones. It is None if the feed is not followed.
         self._cursor: Cursor | None = None
         self._lock = Mutex()
@@ -106,6 +109,13 @@ class OpenUploads:
         await self._refresh(metadata)
         return list(self._by_id.values())
 
+    async def within(self, metadata: IMetadataStore, directory: str) -> list[UploadSummary]:
+        """Return the uploads that may be in a directory. They include all those of S3 clients."""
+        if directory == paths.ROOT:
+            return await self.all(metadata)
+        await self._refresh(metadata)
+        return [self._by_id[each] for each in sorted((*self._shared.within(directory), *self._in_buckets))]
+
     async def _refresh(self, metadata: IMetadataStore) -> None:
         arrival = self._rounds
         async with self._lock:
@@ -119,10 +129,9 @@ class OpenUploads:
     async def _reload(self, metadata: IMetadataStore) -> None:
         cursor = await latest_cursor(metadata) if len(self._by_id) > SHORT_INDEX else None
         found = [UploadSummary.of(record.value) async for record in UPLOADS.read_all(metadata)]
-        self._by_id = {each.id: each for each in found}
-        self._counts = UploadCounts()
+        self._by_id, self._counts, self._shared, self._in_buckets = {}, UploadCounts(), UploadIndex(), set()
         for each in found:
-            self._counts.add(each.uploader)
+            self._add(each)
         self._cursor = cursor
 
     async def _follow(self, metadata: IMetadataStore, cursor: Cursor) -> bool:
@@ -158,6 +167,16 @@ class OpenUploads:
     def _replace(self, upload_id: str, item: Inode | None) -> None:
         if (old := self._by_id.pop(upload_id, None)) is not None:
             self._counts.add(old.uploader, -1)
+            self._in_buckets.discard(old.id)
+            if old.is_shared:
+                self._shared.remove(old.id, old.path)
         if item is not None and retained_of(item).kind is Kind.UPLOAD:
-            new = self._by_id[upload_id] = UploadSummary.of(item)
-            self._counts.add(new.uploader)
+            self._add(UploadSummary.of(item))
+
+    def _add(self, upload: UploadSummary) -> None:
+        self._by_id[upload.id] = upload
+        self._counts.add(upload.uploader)
+        if upload.is_shared:
+            self._shared.add(upload.id, upload.path)
+        else:
+            self._in_buckets.add(upload.id)

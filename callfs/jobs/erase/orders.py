@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
 from callfs.errors import CallFSError, Conflict, ServiceUnavailable
-from callfs.fs.thumbnails.generator import FindFile
+from callfs.fs.thumbnails.outdated import CheckRunning
 from callfs.fs.uploads.erased import covered_by
 from callfs.fs.uploads.unfinished import UnfinishedUploads
 from callfs.jobs.erase.read_caches import nodes_with_caches
@@ -13,7 +13,6 @@ from callfs.jobs.services import new_job
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.erase_orders import ERASE_ORDERS, ERASE_SERIAL, EraseOrder, node_prefix, tag_of
 from callfs.metadata.records import DropRecords, SetRecord, Stored, prefix_range
-from callfs.model import Inode
 from callfs.runtime.periodic_job import PeriodicService
 from callfs.storage.context import StorageContext
 
@@ -58,18 +57,21 @@ class EraseOrders(PeriodicService):
     The job that carries out this node's orders. The holder of the maintenance lease drops those of forgotten nodes.
 
     :param clean_cache: deletes what this node has cached of files that are gone, and fails unless it has.
+    :param keep_up: does some of that in advance, so that an order does not pay for other customers' changes.
     """
 
     def __init__(
         self,
         context: StorageContext,
         uploads: UnfinishedUploads,
-        clean_cache: Callable[[FindFile], Awaitable[None]],
+        clean_cache: Callable[[CheckRunning], Awaitable[None]],
+        keep_up: Callable[[CheckRunning], Awaitable[None]],
     ) -> None:
         super().__init__(new_job(context, "janitor", "erase_orders", "janitor_failed", self._run, INTERVAL_SECONDS))
         self._context = context
         self._uploads = uploads
         self._clean_cache = clean_cache
+        self._keep_up = keep_up
         self._prefix = node_prefix(context.settings.instance_id)
 
     async def _run(self) -> None:
@@ -78,6 +80,8 @@ class EraseOrders(PeriodicService):
             await self._drop_forgotten(groups)
         if ERASE_ORDERS.prefix + self._prefix in groups:
             await self._carry_out()
+        else:
+            await self._keep_up(self._check_running)
 
     async def _carry_out(self) -> None:
         """Carry out this node's orders. One that fails stays for the next run, and its error is raised last."""
@@ -88,7 +92,7 @@ class EraseOrders(PeriodicService):
                 if self.job.should_stop():
                     return
                 try:
-                    await self._uploads.remove_matching(covered_by(order.value))
+                    await self._uploads.remove_matching(order.value.tag, covered_by(order.value))
                 except CallFSError as error:
                     errors.append(error)
                     continue
@@ -98,16 +102,15 @@ class EraseOrders(PeriodicService):
                     await self._complete(order)
             # One pass over the cache serves all orders that were read before it.
             if any(order.value.with_thumbnails for order in page):
-                await self._clean_cache(self._find_file)
+                await self._clean_cache(self._check_running)
             for order in awaiting_cache:
                 await self._complete(order)
         if errors:
             raise errors[0]
 
-    async def _find_file(self, inode_id: str) -> Inode | None:
+    def _check_running(self) -> None:
         if self.job.should_stop():
             raise ServiceUnavailable("the node is stopping")
-        return await self._context.metadata.get_by_id(inode_id)
 
     async def _complete(self, order: Stored[EraseOrder]) -> None:
         self._context.failpoint("erase_order_done")
