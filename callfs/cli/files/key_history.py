@@ -31,9 +31,7 @@ def select_items(
     for item in client.history(remote.path, recursive=True):
         by_path[item.entry.path].append(item)
     # The plan says nothing about the files in a directory that somebody else has deleted.
-    deleted_directories = {
-        path for path, items in by_path.items() if any(each.entry.is_directory for each in items)
-    }
+    trees = {path for path, items in by_path.items() if any(each.entry.is_directory for each in items)}
     is_top_live = client.exists(remote.path)
     selected, spared, vanishing, directories = list[HistoryItem](), 0, 0, 0
     for path, items in by_path.items():
