@@ -133,7 +133,7 @@ def find_server(name: str, environ: Mapping[str, str]) -> Server:
             raise InvalidLogin("CALLFS_CLIENT_URL is set but CALLFS_CLIENT_KEY is not; set it to your API key")
         url, ca_file = url.strip(), environ.get("CALLFS_CLIENT_CA_FILE", "")
         for suffix, value in (("URL", url), ("KEY", key), ("CA_FILE", ca_file)):
-            if cause := describe_leftover(value):
+            if cause := describe_leftover(value, is_path=suffix == "CA_FILE"):
                 raise InvalidLogin(f"the value of CALLFS_CLIENT_{suffix} {cause}; correct the variable")
         return Server(url, key, ca_file or None)
     servers = load(store_path(environ))

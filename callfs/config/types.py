@@ -5,10 +5,14 @@ A type takes a raw value from YAML or JSON, from the environment, or from a ``{f
 returns the parsed value or reports which values are allowed.
 """
 
+import math
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from typing import Any, NoReturn, TypeGuard
+
+import yaml
 
 from callfs.config.parsers import InvalidJson, parse_json
 from callfs.config.sources import (
@@ -20,6 +24,7 @@ from callfs.config.sources import (
     describe_value,
     reject,
 )
+from callfs.runtime.file_status import lexists
 from callfs.runtime.variables import describe_leftover
 
 
@@ -48,18 +53,17 @@ class ValueType:
 
     def _reject_leftover(self, key: str, text: str, origin: Origin) -> None:
         """Reject a variable that has quotes around it, or whitespace that this type does not discard."""
-        if (cause := describe_leftover(text)) is None:
+        if describe_leftover(text, is_path=True) is None:  # the widest test, to avoid parsing every value twice
             return
-        if describe_leftover(text.strip()) is None:
-            with suppress(ConfigurationError):
-                as_given, stripped = (
-                    self.check(key, self.from_text(key, RawText(each), origin), origin)
-                    for each in (text, text.strip())
-                )
-                if as_given == stripped:
-                    return
-        advice = "correct the variable, or if that is intended, put the value in the configuration file"
-        raise ConfigurationError([Problem(key, f"the value {cause}: {advice}", str(origin))])
+        as_given = None
+        with suppress(ConfigurationError):
+            as_given = self.check(key, self.from_text(key, RawText(text), origin), origin)
+            stripped = self.check(key, self.from_text(key, RawText(text.strip()), origin), origin)
+            if as_given == stripped and describe_leftover(text.strip(), isinstance(as_given, Path)) is None:
+                return
+        if cause := describe_leftover(text, isinstance(as_given, Path)):
+            problem = Problem(key, f"the value {cause}. {_leftover_advice(as_given)}", str(origin))
+            raise ConfigurationError([problem])
 
     def from_text(self, key: str, raw: RawText, origin: Origin) -> object:
         """Convert text from the environment or a file to a plain value. By default, the text is returned as is."""
@@ -82,6 +86,23 @@ class ValueType:
         reject(key, value, self.allowed if allowed is None else allowed, origin, self.secret)
 
 
+def _leftover_advice(as_given: object) -> str:
+    """Return the ways to remove a leftover. Merely correcting a used path would start a new, empty node."""
+    with suppress(OSError, ValueError):
+        if isinstance(as_given, Path) and lexists(as_given):
+            quoted = yaml.safe_dump(str(as_given), default_style='"', allow_unicode=True, width=math.inf).strip()
+            return (
+                f"The data is in {quoted}. Before you correct the variable, stop the node and move the data so "
+                "that it has the corrected path, a database together with its -wal file. To leave it there "
+                f"instead, remove the variable, and give the setting the value {quoted} in the configuration file"
+            )
+    return (
+        "If the node has never run with this value, correct the variable. To keep the value exactly, remove the "
+        "variable, and write the value in double quotes in the configuration file. There, a path must be "
+        "absolute, and each double quote or backslash in the value needs a backslash before it"
+    )
+
+
 def is_file_reference(value: object) -> TypeGuard[dict[str, str | RawText]]:
     """Return whether a value has the form ``{file: path}``."""
     return isinstance(value, dict) and value.keys() == {"file"} and isinstance(value["file"], str | RawText)
@@ -89,7 +110,7 @@ def is_file_reference(value: object) -> TypeGuard[dict[str, str | RawText]]:
 
 def _content(key: str, path: str | RawText, origin: Origin, secret: bool) -> RawText:
     name = path.text if isinstance(path, RawText) else path
-    if isinstance(path, RawText) and (cause := describe_leftover(name)):
+    if isinstance(path, RawText) and (cause := describe_leftover(name, is_path=True)):
         raise ConfigurationError([Problem(key, f"the path of its file {cause}: correct the variable", str(origin))])
     # Someone may have entered the secret itself instead of the path of its file.
     shown = "its file" if secret and "/" not in name else f"the file {describe_value(name)[5:]}"

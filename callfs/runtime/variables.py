@@ -8,8 +8,12 @@ keep them, and a file that was saved on Windows adds a carriage return.
 _QUOTES = ('""', "''", "\u201c\u201d", "\u2018\u2019")
 
 
-def describe_leftover(text: str) -> str | None:
-    """Return what is wrong with the ends of a value, to follow "the value", without revealing the value."""
+def describe_leftover(text: str, is_path: bool = False) -> str | None:
+    """
+    Return what is wrong with the ends of a value, to follow "the value", without revealing the value.
+
+    :param is_path: whether a comment needs no space after its ``#``. A password may well contain `` #``.
+    """
     if text.rstrip(" \t\n").endswith("\r"):
         return "ends with a carriage return, as in a file with Windows line endings"
     if text.endswith("\n"):
@@ -20,6 +24,7 @@ def describe_leftover(text: str) -> str | None:
         return "starts with a space"
     if len(text) > 1 and text[0] + text[-1] in _QUOTES:
         return "includes the quotes around it"
-    if " # " in text or "\t# " in text:
+    marker = "#" if is_path else "# "
+    if f" {marker}" in text or f"\t{marker}" in text:
         return "includes the comment after it"
     return None

@@ -1,8 +1,11 @@
 """Variables with the quotes, spaces and carriage returns that an environment file keeps."""
 
+import re
+
 import pytest
 
 from callfs.client.servers import InvalidLogin, find_server
+from callfs.config.sources import ConfigurationError
 from tests.config.support import AUTH, Folder
 
 SECRET = "a-secret-that-is-long-enough"
@@ -70,6 +73,38 @@ def test_files_can_hold_such_a_value(folder: Folder):
     config = folder.load(settings, CALLFS_ROOT_USER="app", CALLFS_ROOT_PASSWORD_FILE=str(secret)).config
     assert str(config.backend.localfs_root_path) == "/mnt/disk "
     assert config.auth.root_password.reveal() == f'"{SECRET}"'
+
+
+@pytest.mark.parametrize("form", ["{} ", "{}\u00a0", " {}", '"{}"', "'{}'", "{}  # a note", "{} #raid"])
+@pytest.mark.parametrize("key", ["backend.localfs_root_path", "metadata_store.sqlite_path"])
+def test_the_advice_for_a_used_path_finds_its_data(folder: Folder, key, form):
+    used = folder.write(name := form.format("d\u00e4ta\U0001f4be"), "")
+    with pytest.raises(ConfigurationError) as caught:
+        folder.load(**{f"CALLFS_{key.replace('.', '__').upper()}": name})
+    advice = str(caught.value.problems[0])
+    value = re.search("remove the variable, and give the setting the value (.*) in the configuration", advice)[1]
+    assert f"The data is in {value}. Before you correct the variable, stop the node and move" in advice
+    section, setting = key.split(".")
+    elsewhere = folder.write("other/config.yaml", f"{section}:\n  {setting}: {value}\n")
+    assert getattr(getattr(folder.load(given=elsewhere).config, section), setting) == used
+
+
+def test_the_advice_keeps_a_secret_exactly(folder: Folder):
+    advice = folder.problem(CALLFS_METADATA_STORE__REDIS_PASSWORD=(secret := f'"{SECRET}\\n" '))
+    assert "remove the variable, and write the value in double quotes" in advice
+    assert "each double quote or backslash in the value needs a backslash" in advice
+    config = folder.load(rf'metadata_store: {{redis_password: "\"{SECRET}\\n\" "}}').config
+    assert config.metadata_store.redis_password.reveal() == secret
+
+
+def test_only_a_path_has_comments_without_a_space(folder: Folder):
+    assert "comment" in folder.problem(CALLFS_BACKEND__LOCALFS_ROOT_PATH="/mnt/disk #raid")
+    assert "comment" in folder.problem(CALLFS_ROOT_USER="app", CALLFS_ROOT_PASSWORD_FILE="/run/secret #app")
+    config = folder.load(
+        CALLFS_METADATA_STORE__REDIS_PASSWORD=f"{SECRET} #1", CALLFS_BACKEND__LOCALFS_ROOT_PATH="/mnt/disk#1"
+    ).config
+    assert config.metadata_store.redis_password.reveal() == f"{SECRET} #1"
+    assert config.backend.localfs_root_path.name == "disk#1"
 
 
 def test_the_variables_of_a_client():
