@@ -12,6 +12,12 @@ from collections.abc import Callable
 from functools import lru_cache
 
 MAX_ALTERNATIVES = 100
+MAX_EXPANDED_CHARACTERS = 8192
+MAX_EXPANDED_SETS = 64
+"""
+The most sets with non-ASCII characters in an expansion. Each range of a set counts, because ``re`` compiles it
+character by character, for up to a few milliseconds. Other sets are cheap, so the length limits them enough.
+"""
 
 type Fold = Callable[[str], str]
 """A function that removes the differences which a match ignores, such as case."""
@@ -80,7 +86,10 @@ def alternatives(pattern: str) -> list[str]:
             _check_set(atom)
         elif _is_escape(atom) and atom[1] not in _ESCAPABLE:
             raise InvalidPattern(r"a backslash only escapes a special character; separate names with /")
-    return _expand(atoms)
+    expanded = _expand(atoms)
+    if len(expanded) > 1:
+        _check_size(expanded)
+    return expanded
 
 
 def translate(alternative: str, *, is_path: bool = False, fold: Fold = str) -> str:
@@ -159,6 +168,17 @@ def _check_set(atom: str) -> None:
             raise InvalidPattern(f"[:{name}:] is not a class; use one of {', '.join(_CLASSES)}")
         if high and high < low:
             raise InvalidPattern(rf"the range {low}-{high} is reversed; write \[ for a literal bracket")
+
+
+def _check_size(expanded: list[str]) -> None:
+    """Refuse an expansion that would take much longer to compile than the length of its pattern suggests."""
+    if sum(map(len, expanded)) > MAX_EXPANDED_CHARACTERS:
+        raise InvalidPattern(f"its braces stand for more than {MAX_EXPANDED_CHARACTERS} characters; use wildcards")
+    sets = (atom for each in expanded for atom in _ATOM.findall(each) if _is_set(atom) and not atom.isascii())
+    if sum(max(each.count("-"), 1) for each in sets) > MAX_EXPANDED_SETS:
+        raise InvalidPattern(
+            f"its braces stand for more than {MAX_EXPANDED_SETS} sets or ranges of non-ASCII characters; use ?"
+        )
 
 
 def _translate_set(atom: str, fold: Fold) -> str:

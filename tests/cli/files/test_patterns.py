@@ -8,7 +8,8 @@ import pytest
 from callfs.cli.files import excludes
 from callfs.cli.files.excludes import ExcludeOptions, Excludes, given_patterns
 from callfs.cli.files.failures import UsageFailure
-from callfs.patterns import compile_pattern
+from callfs.metadata.name_patterns import NamePattern
+from callfs.patterns import InvalidPattern, compile_pattern
 from tests.cli.files.conftest import create
 from tests.cli.files.test_commands import contents
 
@@ -101,6 +102,26 @@ def test_a_saved_pattern_still_excludes_its_literal_matches(pattern, name, is_no
     notes = []
     assert Excludes(ExcludeOptions().applied_to([pattern], notes.append)).matches(name, False)
     assert ["--drop-exclude" in note for note in notes] == [True] * is_noted
+
+
+@pytest.mark.parametrize(
+    ("braces", "rest", "problem"),
+    [
+        (2, "[a-\uffff]" * 42, "8192 characters"),
+        (2, "*a" * 100, "8192 characters"),
+        (1, "[a-\uffff]" * 42, "64 sets"),
+        (1, "[" + "a-\uffff" * 70 + "]", "64 sets"),
+    ],
+    ids=["both", "length", "sets", "ranges"],
+)
+def test_a_large_expansion_is_refused_before_it_is_compiled(braces, rest, problem):
+    with pytest.raises(InvalidPattern, match=problem):
+        NamePattern("{0,1,2,3,4,5,6,7,8,9}" * braces + rest)
+
+
+def test_ordinary_sets_fit_into_an_expansion():
+    extensions = ",".join(f"r{number}" for number in range(30))
+    assert NamePattern(f"[äö]{'[0-9]' * 8}.{{{extensions}}}").matches("ä20240101.r29")
 
 
 def test_many_stars_take_no_exponential_time():
