@@ -206,11 +206,7 @@ class WriteOptions:
 
 _WHOLE_FILE = {"send the whole file": RANGE}  # RFC 9110, section 14.5: a part must not be stored as the whole
 _OWNCLOUD = {"it belongs to ownCloud's dialect of WebDAV": OC_MTIME}
-_NOT_FOR_DIRECTORIES = {
-    "a directory can't have tags or user metadata; send them only with files": TAGS,
-    "send it only with files, or set the directory's policy": PLACEMENT,
-}
-_PLACED_BY_POLICY = {"the policy of its directory places a copy": PLACEMENT}
+_ON_EVERY_REQUEST = "rclone's --header and davfs2's add_header send these with every request, for the files' sake"
 _NO_BODY = {"they describe the request's own body, which is not the file": CHECKS}
 
 FILE = WriteOptions(
@@ -230,8 +226,8 @@ COPY = WriteOptions(
 )
 DIRECTORY = WriteOptions(
     honors=CONDITIONS + IF_PRIVATE + MODE + READERS,
-    refuses=_NOT_FOR_DIRECTORIES | {"it applies only to files": MTIME},
-    ignores=_NO_BODY | _OWNCLOUD | {"a directory has no content": RANGE + TYPE + STORED},
+    refuses={"a directory can't have tags or user metadata": TAGS, "it applies only to files": MTIME},
+    ignores=_NO_BODY | _OWNCLOUD | {"a directory has no content": RANGE + TYPE + STORED + PLACEMENT},
 )
 TUS = WriteOptions(
     honors=CONDITIONS + IF_PRIVATE + DIGESTS + MD5 + TAGS + MODE + READERS + MTIME + PLACEMENT,
@@ -265,8 +261,7 @@ WEBDAV_FILE = WriteOptions(
 WEBDAV_DIRECTORY = WriteOptions(
     honors=IF_PRIVATE + MODE + READERS + MTIME + OC_MTIME,
     native=CONDITIONS,
-    refuses=_NOT_FOR_DIRECTORIES,
-    ignores=_NO_BODY | {"a directory has no content": RANGE + TYPE + STORED},
+    ignores=_NO_BODY | {"a directory has no content": RANGE + TYPE + STORED, _ON_EVERY_REQUEST: TAGS + PLACEMENT},
 )
 WEBDAV_COPY = WriteOptions(
     is_copy=True,
@@ -277,9 +272,12 @@ WEBDAV_COPY = WriteOptions(
         "copy with copy_from instead": IF_PRIVATE,
         "a copy has the tags and user metadata of its source; change them with PATCH": TAGS,
         "a copy can't be given a mode; to make it private, send X-CallFS-Readers: private": MODE,
-        **_PLACED_BY_POLICY,
     },
-    ignores=_NO_BODY | {"a copy has those of its source, and clients send them unasked": TYPE + STORED},
+    ignores=_NO_BODY
+    | {
+        "a copy has those of its source, and clients send them unasked": TYPE + STORED,
+        _ON_EVERY_REQUEST: PLACEMENT,
+    },
 )
 BACKGROUND_COPY = WriteOptions(
     is_copy=True,
@@ -287,7 +285,7 @@ BACKGROUND_COPY = WriteOptions(
     refuses={
         "a copy of several entries has no conditions; copy one file with copy_from": CONDITIONS + IF_PRIVATE,
         "a copy has the content and attributes of its source": RANGE + TAGS + MODE + MTIME,
-        **_PLACED_BY_POLICY,
+        "the policy of its directory places a copy": PLACEMENT,
     },
     ignores=_NO_BODY | _OWNCLOUD | {"they describe the request, not the files": TYPE + STORED},
 )

@@ -355,10 +355,17 @@ def test_an_unknown_parameter_is_refused(requests, kind, monkeypatch):
     assert send("_=1&x-trace=2")
 
 
-def test_a_new_directory_refuses_a_placement_in_the_query(requests):
-    answer = requests.client.post(f"{requests.path}/", query="backend=localfs")
-    assert (answer.status, "policy" in answer.json()["message"]) == (400, True)
-    assert not requests.client.exists(requests.path)
+def test_a_new_directory_ignores_a_placement_in_the_query(requests):
+    assert requests.client.post(f"{requests.path}/", query="backend=localfs").status == 201
+
+
+@pytest.mark.parametrize(
+    ("kind", "headers"),
+    [("webdav_mkcol", {"X-CallFS-Tags": "a=b", "X-CallFS-Meta-a": "b"}), ("webdav_copy", {}), ("mkdir", {})],
+)
+def test_headers_that_a_client_adds_to_every_request(requests, kind, headers):
+    assert getattr(requests, kind)(headers | {"X-CallFS-Backend": "localfs", "X-CallFS-Erasure": "true"})
+    assert requests.client.exists(requests.path)
 
 
 @pytest.mark.parametrize("replaced", [None, "file", "directory"])
