@@ -6,6 +6,7 @@ import tempfile
 import threading
 import warnings
 from collections.abc import Buffer, Callable
+from dataclasses import dataclass
 from types import TracebackType
 from typing import Any, BinaryIO, cast
 
@@ -17,8 +18,21 @@ MAX_MEMORY_BYTES = 8 * 1024 * 1024
 """The size above which a file that is being written moves from memory to a temporary file."""
 
 
+@dataclass
+class _Seek:
+    """A seek. Its target is ``None`` once a read has started there."""
+
+    target: int | None
+
+
 class Reader(AbstractBufferedFile):  # type: ignore[misc]
-    """A :class:`~callfs.client.Download` with fsspec's interface. By default it adds no cache to the download's."""
+    """
+    A :class:`~callfs.client.Download` with fsspec's interface. By default it adds no cache to the download's.
+
+    DuckDB's threads seek and then read on one file without a lock. Each thread therefore keeps the target of its
+    seek until it reads. A thread without a target reads at the shared position ``loc``. If a seek has set that
+    position, the read uses up its target, so a file that is handed between threads has one position.
+    """
 
     loc: int
 
@@ -26,6 +40,9 @@ class Reader(AbstractBufferedFile):  # type: ignore[misc]
         self._download = download
         # There are two locks, because a cache can wait for a range that a thread of its own fetches.
         self._cache_lock, self._download_lock = threading.Lock(), threading.Lock()
+        self._position_lock = threading.RLock()  # never held during a request
+        self._this_thread = threading.local()  # its attribute "seek" is the thread's last seek
+        self._seek_at_loc = _Seek(None)
         # A pickled file is reopened with these options, and the entity tag keeps it on the same version.
         options |= {"size": download.entry.size, "etag": download.entry.etag}
         super().__init__(fs, path, cache_type=cache_type, **options)
@@ -35,23 +52,45 @@ class Reader(AbstractBufferedFile):  # type: ignore[misc]
             self._download.seek(start)
             return self._download.read(max(end - start, 0))
 
+    def _own_seek(self) -> _Seek | None:
+        """Return this thread's last seek, unless a read has used it."""
+        seek: _Seek | None = getattr(self._this_thread, "seek", None)
+        return None if seek is None or seek.target is None else seek
+
+    def _advance(self, end: int) -> None:
+        """Record a read from :meth:`tell` up to ``end``. The caller holds the position lock."""
+        (self._own_seek() or self._seek_at_loc).target = None
+        self.loc, self._seek_at_loc = end, _Seek(None)
+
+    def tell(self) -> int:
+        """Return the position of this thread's next read."""
+        with self._position_lock:
+            seek = self._own_seek()
+            return self.loc if seek is None or seek.target is None else seek.target
+
+    def seek(self, loc: int, whence: int = io.SEEK_SET) -> int:
+        """Change the position, and return the new one."""
+        with self._position_lock:
+            if whence == io.SEEK_CUR:
+                loc, whence = self.tell() + int(loc), io.SEEK_SET
+            target: int = super().seek(loc, whence)
+            self._this_thread.seek = self._seek_at_loc = _Seek(target)
+            return target
+
     def read(self, length: int | None = -1) -> bytes:
         """Read ``length`` bytes, or all remaining bytes."""
-        # DuckDB's threads seek and read on one file, and only the interpreter lock keeps each pair together. The
-        # range is therefore claimed before any call or wait, at which another thread could run.
-        if length is not None and length.__class__ is not int:  # NumPy's integers can overflow
-            length = int(length)
-        start = end = self.loc
-        if start < self.size:
-            end = self.size if length is None or length < 0 or length > self.size - start else start + length
-        self.loc = end
+        length = -1 if length is None else int(length)  # NumPy's integers can overflow
+        with self._position_lock:
+            start = self.tell()
+            end = max(start, self.size if length < 0 else min(start + length, self.size))
+            self._advance(end)
         try:
             with self._cache_lock:
                 if self.closed:
                     raise ValueError("I/O operation on closed file")
                 content: bytes = self.cache._fetch(start, end) if start < end else b""
         except BaseException:
-            self.loc = start
+            self.seek(start)
             raise
         return content
 
@@ -59,12 +98,12 @@ class Reader(AbstractBufferedFile):  # type: ignore[misc]
         """Read one line. The inherited method would read a block of several megabytes for each."""
         with self._download_lock:
             while True:
-                start = self._download.seek(self.loc)
+                start = self._download.seek(self.tell())
                 line = self._download.readline(size)
-                end = start + len(line)
-                if self.loc == start:  # otherwise, another thread has claimed these bytes
-                    self.loc = end
-                    return line
+                with self._position_lock:
+                    if self.tell() == start:  # otherwise, another thread has claimed these bytes
+                        self._advance(start + len(line))
+                        return line
 
     def close(self) -> None:
         """Release the connection."""

@@ -70,6 +70,41 @@ def test_readers_of_one_file_get_each_part_once(files, fs, home, url, frequent_s
     assert b"".join(sorted(part for own in parts for part in own)) == content
 
 
+@pytest.fixture
+def in_other_thread():
+    """A function that completes a call in a second thread, which is always the same one."""
+    with ThreadPoolExecutor(1) as pool:
+        yield lambda function, *arguments: pool.submit(function, *arguments).result()
+
+
+@pytest.mark.parametrize("method", ["read", "readline"])
+def test_a_read_follows_the_seek_of_its_own_thread(fs, url, in_other_thread, method):
+    fs.pipe(url, CONTENT)
+    with fs.open(url) as file:
+        read = getattr(file, method)
+        file.seek(16 * 10)
+        in_other_thread(file.seek, 16 * 50)
+        assert (file.tell(), read(16)) == (16 * 10, LINES[10])
+        assert in_other_thread(read, 16) == LINES[50]
+
+        file.seek(16 * 20)
+        in_other_thread(file.seek, 16 * 60)
+        assert [in_other_thread(read, 16) for _ in range(2)] == LINES[60:62]
+        assert file.seek(16, 1) == 16 * 21
+        assert read(16) == LINES[21]
+
+
+@pytest.mark.parametrize("method", ["read", "readline"])
+def test_a_file_that_is_handed_between_threads_has_one_position(fs, url, in_other_thread, method):
+    fs.pipe(url, CONTENT)
+    with fs.open(url) as file:
+        read = getattr(file, method)
+        file.seek(16 * 10)
+        assert in_other_thread(read, 16) == LINES[10]
+        assert file.tell() == 16 * 11
+        assert [read(16), in_other_thread(read, 16), read(16)] == LINES[11:14]
+
+
 def test_a_range_is_independent_of_other_ranges(fs, url):
     """The background cache of fsspec fetches a range while its caller fetches another."""
     fs.pipe(url, CONTENT)
