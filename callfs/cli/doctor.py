@@ -25,6 +25,7 @@ from callfs.cli.store_job import CommandFailed, run_with_store
 from callfs.cli.version import inspect_software
 from callfs.client import CallFSError as ClientError
 from callfs.client.daemon import DaemonFailure
+from callfs.config.rules import unknown_peer_warnings
 from callfs.config.schema import Config
 from callfs.daemon.foreign_files import bucket_notice, data_directory_notice
 from callfs.daemon.process import wall_clock
@@ -111,6 +112,8 @@ def doctor() -> None:
                 await store.open()
                 await store.check()
                 nodes += await store.instances()
+                if peers := unknown_peer_warnings(config, {node.id for node in nodes}):
+                    show(_to_findings(Code.CONFIGURATION_WARNING, about(Kind.CONFIGURATION), peers))
                 checksums += await check_local_checksums(config, store)
                 history += await describe_history(
                     store, reactor, wall_clock(), config.backend.s3_bucket_name is not None

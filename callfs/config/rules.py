@@ -66,6 +66,12 @@ Keys that are exempt from the unused-option warning. The first is only a locatio
 directory that is not known here. The buckets are directories, which all front ends serve.
 """
 
+_SEPARATE_SERVER = "with metadata_store.type: sqlite each node is a separate server"
+_FORM_A_CLUSTER = (
+    "For a cluster, run 'callfs cluster init' (with --convert if the node has data), or give all nodes one "
+    "PostgreSQL or Redis store"
+)
+
 
 def unused_option_warnings(config: Config, implied: Container[str]) -> Iterator[str]:
     """Yield a warning for each key that differs from its default but has no effect, unless it is implied."""
@@ -111,17 +117,30 @@ def rule_warnings(config: Config, implied: Container[str]) -> list[str]:
 
 
 def contradictions(config: Config) -> Iterator[str]:
-    """Yield a warning for each setting that describes a cluster, if this node's metadata cannot be shared."""
+    """Yield a warning if Raft has peers, but this node's metadata cannot be shared."""
+    if _others_with_sqlite(config, config.raft.peers):
+        yield f"raft.peers: names other nodes, but {_SEPARATE_SERVER}. Remove the setting. {_FORM_A_CLUSTER}"
+
+
+def unknown_peer_warnings(config: Config, registered: Container[str]) -> list[str]:
+    """
+    Return a warning for each peer endpoint whose node an SQLite store does not know, and cannot be shared with.
+
+    :param registered: the IDs of the nodes in the store. In a restored copy of a cluster's store, their endpoints
+        keep the copy from deleting the original's content.
+    """
+    return [
+        f"instance_discovery.peer_endpoints.{node}: no such node is registered, and {_SEPARATE_SERVER}. Correct "
+        f"the ID, or remove this entry. {_FORM_A_CLUSTER}"
+        for node in _others_with_sqlite(config, config.instance_discovery.peer_endpoints)
+        if node not in registered
+    ]
+
+
+def _others_with_sqlite(config: Config, nodes: Mapping[str, str]) -> list[str]:
     if config.metadata_store.type != "sqlite" or config.raft_metadata:
-        return
-    own = {config.instance_discovery.instance_id, config.raft_node_id}
-    for key in ("instance_discovery.peer_endpoints", "raft.peers"):
-        if attrgetter(key)(config).keys() - own:
-            yield (
-                f"{key}: names other nodes, but with metadata_store.type: sqlite each node is a separate server. "
-                "Remove the setting. For a cluster, run 'callfs cluster init' (with --convert if the node has "
-                "data), or give all nodes one PostgreSQL or Redis store"
-            )
+        return []
+    return sorted(nodes.keys() - {config.instance_discovery.instance_id, config.raft_node_id})
 
 
 def _may_have_key(config: Config, user: str) -> bool:

@@ -4,6 +4,7 @@ import math
 import os
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -14,6 +15,7 @@ from callfs import __version__
 from callfs.backends.peer.client import PeerClient, Recipient
 from callfs.backends.peer.responses import parse_error, read_small
 from callfs.config.loader import LoadedConfig
+from callfs.config.rules import unknown_peer_warnings
 from callfs.config.schema import Config
 from callfs.daemon.foreign_files import bucket_notice, data_directory_notice
 from callfs.daemon.storage import LocalDisk, SharedBucket
@@ -34,6 +36,7 @@ from callfs.jobs.health.planned import is_catching_up
 from callfs.jobs.health.stored_backups import read_stored_backups
 from callfs.jobs.notifications.notifier import SenderState
 from callfs.jobs.shared_results import SharedResult
+from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.storage.encryption import encryption_of
 from callfs.model import Instance
 from callfs.runtime.deferreds import Mutex, returns_deferred, with_timeout
@@ -166,11 +169,7 @@ class NodeReports:
         """Yield each check with its subject, and the time for which the background assessment reuses its result."""
         config = self.loaded.config
         probe_seconds = _NOTIFYING_PROBE_SECONDS if config.notifications.urls else _PROBE_SECONDS
-        yield (
-            about(Kind.MACHINE),
-            partial(self._run_blocking, _check_machine, self.loaded, self._acme()),
-            probe_seconds,
-        )
+        yield about(Kind.MACHINE), self._check_machine, probe_seconds
         yield about(Kind.ENCRYPTION), self._check_encryption, probe_seconds
         yield about(Kind.COMPONENTS), self._check_components, probe_seconds
         if self._eviction_policy is not None:
@@ -179,6 +178,11 @@ class NodeReports:
             return  # the holder's report covers the bucket
         if (bucket := self._bucket) is not None and bucket.gate.is_open:
             yield about(Kind.S3_FOREIGN_FILE_SCAN), partial(self._check_bucket, bucket), _SCAN_SECONDS
+
+    async def _check_machine(self) -> list[Finding]:
+        peers = await check_peer_endpoints(self.loaded.config, self._context.metadata)
+        loaded = replace(self.loaded, warnings=(*self.loaded.warnings, *peers))
+        return await self._run_blocking(_check_machine, loaded, self._acme())
 
     async def _run_blocking[T](self, check: Callable[..., T], *arguments: Any) -> T:
         """Run a blocking check. The lock keeps a hung disk from occupying more than one thread."""
@@ -264,6 +268,13 @@ class NodeReports:
             raise PeerUnavailable(f"it cannot be reached: {error.text}") from error
         except (BodyFailed, msgspec.MsgspecError) as error:
             raise PeerUnavailable(f"its response is unusable: {error}") from error
+
+
+async def check_peer_endpoints(config: Config, store: IMetadataStore) -> list[str]:
+    """Return the warnings about peer endpoints. The store is read only if its nodes can change the result."""
+    if not unknown_peer_warnings(config, ()):
+        return []
+    return unknown_peer_warnings(config, {node.id for node in await store.instances()})
 
 
 def _check_machine(loaded: LoadedConfig, acme: AcmeState | None) -> list[Finding]:

@@ -30,6 +30,7 @@ from callfs.daemon.foreign_files import (
     refuse_cache_among_data,
     refuse_reserved_names,
 )
+from callfs.daemon.health import check_peer_endpoints
 from callfs.daemon.initial_buckets import create_buckets
 from callfs.daemon.listen import listen, serve_http_3
 from callfs.daemon.node import build
@@ -258,7 +259,8 @@ class NodeService(Service):
     @returns_deferred
     async def _refuse_mistakes(self) -> None:
         """Refuse mistaken settings for a new store. A used one must survive an upgrade, and gets an alarm."""
-        mistakes, store = self._loaded.mistakes, self._node.store
+        store = self._node.store
+        mistakes = [*self._loaded.mistakes, *await check_peer_endpoints(self._config, store)]
         if mistakes and store.was_empty and not await store.instances():
             raise StartupError(f"a setting is probably a mistake. {'. '.join(mistakes)}")
 
@@ -526,7 +528,7 @@ class NodeService(Service):
     async def _reload_configuration(self) -> None:
         try:
             loaded = self._reload()
-            if mistakes := [each for each in loaded.mistakes if each not in self._loaded.mistakes]:
+            if mistakes := await self._new_mistakes(loaded):
                 raise StartupError("; ".join(mistakes))
             self._node.encryption.check_reload(loaded.config)
             # Any other reload needs no metadata, so that keys can be changed during an outage.
@@ -553,6 +555,16 @@ class NodeService(Service):
         applied = self._apply_everywhere()
         applied.addCallback(lambda _: self._admit_new_users())
         applied.addCallback(lambda _: self._reloaded(changes))
+
+    async def _new_mistakes(self, loaded: LoadedConfig) -> list[str]:
+        """Return the mistakes that the node did not start with."""
+        found, known = [*loaded.mistakes], [*self._loaded.mistakes]
+        peers = loaded.config.instance_discovery.peer_endpoints
+        # Until the node is ready, its store may be closed. The alarm then reports a peer after the restart.
+        if self._node.site.ready and peers != self._config.instance_discovery.peer_endpoints:
+            found += await check_peer_endpoints(loaded.config, self._node.store)
+            known += await check_peer_endpoints(self._config, self._node.store)
+        return [each for each in found if each not in known]
 
     def _apply_everywhere(self) -> Deferred[None]:
         """Apply the current configuration in this process at once, and then in the workers."""

@@ -196,6 +196,42 @@ def test_sqlite_with_peers_is_refused_until_the_store_is_used(tmp_path: Path) ->
         assert [each["severity"] for each in findings if mistake in str(each)] == ["warning"]
 
 
+def test_a_restored_copy_may_redirect_the_nodes_that_its_store_knows(tmp_path: Path) -> None:
+    for name in ("original", "copy"):
+        (tmp_path / name).mkdir()
+    original, copy = Daemon(tmp_path / "original"), Daemon(tmp_path / "copy")
+    original.write_config({"instance_discovery": {"instance_id": "node-2"}})
+    with closing(original.start()):
+        original.terminate()
+    export, mistake = str(tmp_path / "export"), "is a separate server"
+    assert callfs("metadata", "export", "--config", str(original.config_path), export).returncode == 0
+    isolated = {"instance_discovery": {"peer_endpoints": {"node-2": original.origin}}}
+    copy.write_config(isolated)
+    restored = callfs("metadata", "import", "--config", str(copy.config_path), export)
+    assert (restored.returncode, mistake in restored.stderr) == (0, False), restored.stderr
+
+    def reload(settings: dict[str, object]) -> str:
+        def outcomes() -> list[str]:
+            return [each["event"] for each in copy.events() if each.get("event") in ("reloaded", "reload_failed")]
+
+        before = len(outcomes())
+        copy.write_config(settings)
+        copy.signal(signal.SIGHUP)
+        return eventually(lambda: outcomes()[before:])[0]
+
+    with closing(copy.start()):
+        assert mistake not in copy.client("carol").request("GET", "/v1/status").body.decode()
+        assert mistake not in callfs("doctor", "--config", str(copy.config_path)).stdout
+        assert mistake not in copy.log_text()
+        del copy.settings["instance_discovery"]["peer_endpoints"]
+        copy.write_config()
+        copy.restart()
+        assert reload(isolated) == "reloaded"
+        assert reload({"instance_discovery": {"peer_endpoints": {"node-3": original.origin}}}) == "reload_failed"
+        said = callfs("doctor", "--config", str(copy.config_path)).stdout
+        assert ("peer_endpoints.node-2" in said, "peer_endpoints.node-3" in said) == (False, True)
+
+
 def test_a_used_node_that_is_switched_to_raft_names_the_migration(tmp_path: Path) -> None:
     node = Daemon(tmp_path)
     node.start().close()

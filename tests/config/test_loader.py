@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from callfs.config.loader import load
+from callfs.config.rules import unknown_peer_warnings
 from callfs.config.sources import ConfigurationError
 from tests.config.support import ALICE, AUTH, INTERNAL, LINK, Folder
 
@@ -357,10 +358,15 @@ def test_admin_without_a_key_warns(folder: Folder) -> None:
 )
 def test_sqlite_contradicts_other_nodes(folder: Folder, peers: str) -> None:
     """The node itself may be listed, and so may others if the store is shared."""
-    (mistake,) = folder.load(peers.replace("NODE", "node-2")).mistakes
+
+    def mistakes(node: str, **environ: str) -> list[str]:
+        loaded = folder.load(peers.replace("NODE", node), **environ)
+        return [*loaded.mistakes, *unknown_peer_warnings(loaded.config, ())]
+
+    (mistake,) = mistakes("node-2")
     assert "callfs cluster init" in mistake
-    assert folder.load(peers.replace("NODE", "callfs-instance-1")).mistakes == ()
-    assert folder.load(peers.replace("NODE", "node-2"), CALLFS_METADATA_STORE__TYPE="redis").mistakes == ()
+    assert mistakes("callfs-instance-1") == []
+    assert mistakes("node-2", CALLFS_METADATA_STORE__TYPE="redis") == []
 
 
 @pytest.mark.parametrize(
