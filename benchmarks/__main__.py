@@ -102,6 +102,7 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "put": small.measure_puts,
     "tokens": tokens.measure,
     "customers": customers.measure,
+    "erase-memory": customers.measure_erase_memory,
     "cli": transfers.measure,
     "distant-cli": distant_clients.measure_trees,
     "distant-fsspec": distant_clients.measure_fsspec,
