@@ -23,7 +23,7 @@ from callfs.fs.prefetch import Prefetched
 from callfs.fs.quotas import Guard, apply_with_usage
 from callfs.fs.relocation import Relocation, check_target
 from callfs.fs.types import MoveRequest
-from callfs.fs.write.ordering import etags_in_order
+from callfs.fs.write.ordering import conditions_in_order
 from callfs.metadata.commands import (
     AttributeChanges,
     Command,
@@ -113,7 +113,6 @@ async def remove(
     See :class:`callfs.metadata.commands.Remove` for the options and the errors.
     """
     inode = await _visible(context, principal, path)
-    preconditions = replace(preconditions, if_match=await etags_in_order(context, path, preconditions.if_match))
 
     def command(at: int) -> Remove:
         return Remove(
@@ -130,7 +129,7 @@ async def remove(
             is_save=is_save or UNSET,
         )
 
-    removed = await context.background.shield(apply_locked(context, path, command))
+    removed = await context.background.shield(apply_locked(context, path, command, ordered=preconditions))
     context.metrics.file_operation("delete", backend_type(inode))
     if inode.is_directory and depth(path) == 1:
         await _end_orphaned_uploads(context)
@@ -188,11 +187,23 @@ async def _visible(context: FileContext, principal: Principal, path: str) -> Ino
 
 @returns_deferred
 async def apply_locked[R](
-    context: FileContext, path: str, command: Callable[[int], Command[R]], guard: Guard | None = None
+    context: FileContext,
+    path: str,
+    command: Callable[[int], Command[R]],
+    guard: Guard | None = None,
+    ordered: Preconditions | None = None,
 ) -> R:
-    """Apply a command that may leave garbage. It is built from the time at which the lock was acquired."""
+    """
+    Apply a command that may leave garbage. It is built from the time at which the lock was acquired.
+
+    :param ordered: the preconditions of a deletion, which gives way to later changes if its client has left.
+    """
     async with locked(context, path):
-        result = await apply_with_usage(context, command(context.now()), guard=guard)
+        conditions = None if ordered is None else await conditions_in_order(context, path, ordered)
+        built = command(context.now())
+        if conditions is not ordered:
+            built = replace(built, preconditions=conditions)
+        result = await apply_with_usage(context, built, guard=guard)
     context.on_garbage_queued()
     return result
 
@@ -300,9 +311,9 @@ async def _relocate(context: FileContext, principal: Principal, request: MoveReq
 @returns_deferred
 async def _move(context: FileContext, principal: Principal, request: MoveRequest) -> Moved:
     async with locked(context, request.source, request.destination):
-        await etags_in_order(context, request.source, request.preconditions.if_match)
+        await conditions_in_order(context, request.source, request.preconditions)
         if request.overwrite or request.overwrite_tree:
-            await etags_in_order(context, request.destination, request.destination_if_match)
+            await conditions_in_order(context, request.destination, Preconditions(request.destination_if_match))
         moved = await apply_with_usage(context, _move_command(context, principal, request))
     in_place = request.source == request.destination
     context.metrics.file_operation("update" if in_place else "move", backend_type(moved.inode))

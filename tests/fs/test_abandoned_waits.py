@@ -251,6 +251,15 @@ class TestWritesWithoutClient(EngineCase):
             await self.refused(ServerBusy, finish())
             assert await self.content("/f") == b"later"
 
+    async def test_a_recursive_removal_spares_a_later_upload_into_its_directory(self):
+        await self.put("/d/e/old")
+        remove = self.after_body(lambda: self.filesystem.session(ALICE).remove("/d", True, True, NO_PRECONDITIONS))
+        visit, finish = await self.begin(b"", write=remove)
+        visit.close()
+        await self.put("/d/e/new", b"later")
+        await self.refused(ServerBusy, finish())
+        assert await self.content("/d/e/new") == b"later"
+
     def after_body(self, work):
         async def run(_path, body):
             async for _ in body:

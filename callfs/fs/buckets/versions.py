@@ -14,7 +14,6 @@ from callfs.fs.namespace import apply_locked
 from callfs.fs.prefetch import Prefetched
 from callfs.fs.read import Admit, open_with_retry
 from callfs.fs.types import OpenFile
-from callfs.fs.write.ordering import etags_in_order
 from callfs.metadata.buckets.times import arrival_of, with_arrival
 from callfs.metadata.buckets.versioning import (
     VERSIONS,
@@ -166,9 +165,6 @@ class Versions:
         current = await context.metadata.get(path)
         period = None if version_id is None else await self._period_in_doubt(path, version_id)
         may_be_locked = period is not None and not (bypass_governance and period.mode is Mode.GOVERNANCE)
-        if version_id is None:
-            etags = await etags_in_order(context, path, preconditions.if_match)
-            preconditions = replace(preconditions, if_match=etags)
 
         def command(at: int) -> DeleteObject:
             return DeleteObject(
@@ -185,7 +181,8 @@ class Versions:
                 unchanged=unchanged,
             )
 
-        deleted = await context.background.shield(apply_locked(context, path, command))
+        ordered = preconditions if version_id is None else None
+        deleted = await context.background.shield(apply_locked(context, path, command, ordered=ordered))
         context.metrics.file_operation("delete", METADATA_ONLY if current is None else backend_type(current))
         return deleted
 

@@ -60,21 +60,21 @@ async def check_not_superseded(context: FileContext, path: str, spec: WriteSpec)
             raise ServerBusy(_CHANGED_MEANWHILE)
 
 
-async def etags_in_order(
-    context: FileContext, path: str, if_match: tuple[str, ...] | None
-) -> tuple[str, ...] | None:
+async def conditions_in_order(context: FileContext, path: str, conditions: Preconditions) -> Preconditions:
     """
-    Check the order of a deletion or a move. Return the entity tags to require if it has yet to lock the path.
+    Check the order of a deletion or a move. Return its conditions, with those that keep the check valid.
 
     :raises ServerBusy: the request's client has left, and a change that began later has been committed.
     """
     origin = requesters.origin()
-    if origin is None or if_match not in (None, _ANY) or not origin.has_left:
-        return if_match
-    current = await context.metadata.get(path)
+    if origin is None or conditions.if_match not in (None, _ANY) or not origin.has_left:
+        return conditions
+    at, current = context.now(), await context.metadata.get(path)
     if await is_superseded(context, path, current, origin.began_at(context.now)):
         raise ServerBusy(f"{path} was changed while the request was waiting; send it again")
-    return if_match if current is None or current.etag is None else (current.etag,)
+    if current is None:
+        return replace(conditions, if_unchanged_since=at)
+    return conditions if current.etag is None else replace(conditions, if_match=(current.etag,))
 
 
 async def _apply_unless_superseded(
@@ -129,7 +129,8 @@ async def is_superseded(context: FileContext, path: str, current: Inode | None, 
         async for change in changes:
             state = change.before if current is None else change.after
             is_concerned = state is not None and (
-                state.path == path if change.kind is ChangeKind.CREATE else paths.is_within(path, state.path)
+                paths.is_within(state.path, path)  # the path itself, or an entry in that directory
+                or (change.kind is not ChangeKind.CREATE and paths.is_within(path, state.path))
             )
             if is_concerned and is_later(change.began_at or change.at):
                 return True
