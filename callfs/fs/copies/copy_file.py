@@ -209,7 +209,7 @@ def with_content_of(source: Inode, spec: WriteSpec) -> WriteSpec:
         content_type=source.content_type,
         headers=of_content(source.headers),
         content_id=source.content_id,
-        mtime=source.mtime,
+        mtime=source.mtime if spec.mtime is None else spec.mtime,
     )
 
 

@@ -97,7 +97,7 @@ class CopyOptions:
 
     :param shallow: whether to copy a directory without its contents.
     :param is_save: whether the copy of a single file can be part of an editor's save.
-    :param mtime: the modification time of the copy of a single file. By default, it is the time of the copy.
+    :param mtime: the modification time of the copy of a single file. By default, it is the source's.
     :param skips: whether to skip a descendant that cannot be copied. Otherwise its error stops the copy.
     :param jobs: the number of entries that are copied concurrently. By default, it depends on their sizes.
     :param progress: receives the results.
