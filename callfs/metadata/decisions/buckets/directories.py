@@ -111,6 +111,8 @@ def put_directory_marker(command: PutDirectoryMarker, facts: Facts) -> Decision:
     else:
         check_may_write(lookup.access)
     check_preconditions(None if is_implicit(old) else old, command.preconditions)
+    if new != old:
+        new = replace(new, mtime=command.at)  # lifecycle rules count the key's age from this
     changed = _change(command, lookup.access, new, facts)
     return Decision(Written(changed.result, created=False), changed.effects)
 
