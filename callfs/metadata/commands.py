@@ -322,6 +322,7 @@ class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="m
     :param readers: see :class:`CreateFile`. Without it, the entry inherits nothing, as when a move is undone. If
         only attributes are set, or in a save, ``LOCAL`` says that the mode may be a copied one.
     :param save_began: see :class:`CreateFile`. It refers to the source, and requires ``readers``.
+    :param records_arrival: false only in an old log, whose entries must have the effects that they had before.
     :raises callfs.errors.Conflict: the source would leave a protected directory or replace one, either path
         is in a versioned bucket, or ``destination_inside`` does not hold.
     :raises callfs.errors.QuotaExceeded: the source does not fit within a quota of the destination.
@@ -357,6 +358,7 @@ class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="m
     min_keep: int = 0
     readers: Intent | None = None
     save_began: int | None = None
+    records_arrival: bool = True
 
     def locks(self) -> tuple[str, ...]:
         return (self.source, _with_predecessor(self.destination, None if self.overwrite_tree else self.succeeds))
@@ -799,6 +801,7 @@ class Restore(Command[Restored], omit_defaults=True, frozen=True, kw_only=True, 
         file that gets one of its own versions keeps its ID, links and locks.
     :param inode_id: a new ID for the replaced content.
     :param if_match: the entity tags, one of which the replaced file must have.
+    :param records_arrival: false only in an old log, whose entries must have the effects that they had before.
     :raises callfs.errors.FileNotFound: there is no such entry, it has expired, or the principal may not see it.
     :raises callfs.errors.Conflict: firm content would leave its directory, or a private ancestor is missing and
         ``destination`` is not set.
@@ -813,6 +816,7 @@ class Restore(Command[Restored], omit_defaults=True, frozen=True, kw_only=True, 
     overwrite: bool = False
     usage: Usage | None = None
     if_match: tuple[str, ...] | None = None
+    records_arrival: bool = True
 
     def locks(self) -> tuple[str, ...]:
         return (self.item, self.path, self.destination or self.path)

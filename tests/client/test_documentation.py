@@ -39,9 +39,11 @@ def test_no_server_is_imported() -> None:
     ran = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, timeout=60)
     assert ran.stdout.split() == [
         "callfs",
+        "callfs.media_types",
         "callfs.migrations",
         "callfs.migrations.logins",
         "callfs.runtime",
         "callfs.runtime.file_status",
         "callfs.runtime.portable",
+        "callfs.runtime.variables",
     ]

@@ -97,8 +97,10 @@ def _convert_command(command: dict[str, Any], version: int) -> list[Command[Any]
         case {"blob": _, "succeeds": _}:  # a write in an editor's save, which now fills a vacancy
             if command.pop("succeeds") is not None:
                 command.setdefault("save_began", command["at"])
-        case {"command": "move" | "restore"} if version < _MOVERS_CHARGED:
-            command["principal"].pop("quota", None)
+        case {"command": "move" | "restore"}:
+            command["records_arrival"] = False
+            if version < _MOVERS_CHARGED:
+                command["principal"].pop("quota", None)
         case {"command": "register_instance", "initial_keep": _}:
             command["history"] = {"keep": command.pop("initial_keep")}
         case {"command": "set_access"}:

@@ -22,7 +22,7 @@ from callfs.metadata.raft.codec import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "43120bb5897b7feeaf0c7f3eac0444a6650a529228aac95a9af9eee0adf57258"
+WIRE_FORMAT = "b3d95afdd83edaeaedbc4e4ee2825a93719079cbb916e2524a23f6b367f8ec14"
 """
 Of all kinds and their fields. A change needs a new format, and perhaps a conversion in
 ``callfs/migrations/raft/commands.py``; see "Change the format" in ``docs/extending.rst``. Then update this digest.

@@ -12,6 +12,7 @@ from callfs import paths
 from callfs.metadata import user_attributes
 from callfs.metadata.buckets.publishing import has_public_acl
 from callfs.metadata.buckets.versioning import versioning_of
+from callfs.metadata.commands import Move, Restore
 from callfs.metadata.decisions.effects import ChangeInode, Effect
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.retention import retained_at
@@ -20,6 +21,7 @@ from callfs.metadata.history.items import BY_PATH, Kind, index_name, version_of
 from callfs.metadata.history.lineage import (
     ARRIVALS,
     FATES,
+    NO_LINEAGE,
     SAVE_SECONDS,
     Backup,
     Fate,
@@ -62,15 +64,18 @@ def as_moved(inode: Inode, actor: Actor, at: int, path: str, left_at: int, is_un
 
 
 def track_move(
-    facts: Facts, at: int, chain: Sequence[Inode], destination: str, ancestors: Sequence[Inode]
+    facts: Facts, command: Move | Restore, chain: Sequence[Inode], destination: str, ancestors: Sequence[Inode]
 ) -> tuple[Lineage, Sequence[Effect]]:
     """
     Return the lineage that the last inode of a chain has after a move, and the effects that index it.
 
     :param ancestors: the existing ancestors of the destination, root first.
     """
-    inode, old = chain[-1], lineage_of(chain[-1])
+    inode, old, at = chain[-1], lineage_of(chain[-1]), command.at
     former = _with_history(facts, known_paths(chain, inode.path), inode.is_directory)
+    is_untracked = not (command.records_arrival or former) and old is NO_LINEAGE
+    if is_untracked and not rule_of(chain, at).keep and not rule_of(ancestors, at).keep:
+        return old, ()
     new = Lineage(Stay(at, at), stay_of(inode), former, old.document_id)
     return new, _arrivals(at, inode, destination, former)
 

@@ -126,7 +126,7 @@ def move(command: Move, facts: Facts) -> Decision:
     check_destination_locks(command, lookup, facts)
     check_move_fits(command, inode, lookup.inode, ancestors, lookup.ancestors)
     inode, charges = charge_mover(command, inode, ancestors, lookup.ancestors, facts)
-    lineage, tracking = track_move(facts, command.at, access.chain, command.destination, lookup.ancestors)
+    lineage, tracking = track_move(facts, command, access.chain, command.destination, lookup.ancestors)
     is_aside, vacancy = (False, ()) if succession is None else leave_name(command, access, succession, facts)
     if is_aside:
         lineage = _set_aside(inode, lineage, command.at)
@@ -136,7 +136,8 @@ def move(command: Move, facts: Facts) -> Decision:
         moved = as_moved(moved, actor, command.at, inode.path, command.at, command.principal.is_undoing)
     else:
         moved = with_last_move(moved, None)
-    if moved.content_type is None and not moved.is_directory and type_of_name(inode.path) is None:
+    is_untyped = moved.content_type is None and not moved.is_directory and type_of_name(inode.path) is None
+    if is_untyped and command.records_arrival:
         # Many clients upload under a temporary name, such as site.css.filepart.
         moved = msgspec.structs.replace(moved, content_type=type_of_name(command.destination))
     moved, effects = move_effects(command, moved, ancestors, lookup, facts, None, succession)

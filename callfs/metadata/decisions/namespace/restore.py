@@ -303,7 +303,7 @@ def _tracked(
         elif is_replacing and inode.owner != file.owner:
             raise Conflict(f"{lookup.path} and this version are private to different users; give a destination")
     if retained.kind is not Kind.OVERWRITTEN:
-        lineage, effects = track_move(facts, command.at, place.slot, lookup.path, lookup.ancestors)
+        lineage, effects = track_move(facts, command, place.slot, lookup.path, lookup.ancestors)
         return with_lineage(inode, lineage), (*effects, *add_trace(Cause.MOVED, command.at, former, retained))
     since = max(stay_of(former).since, first_since(former))  # the file's earlier content has items of its own
     former = with_lineage(former, Lineage(Stay(since, since), document_id=command.inode_id))
@@ -311,7 +311,7 @@ def _tracked(
     lineage = Lineage(stay, document_id=command.inode_id, overwritten_at=overwrites_of(inode, retained.at))
     if file is None or not is_replacing:
         if is_supplanted(former):  # it has versions of its own
-            tracked, arrivals = track_move(facts, command.at, place.slot, lookup.path, lookup.ancestors)
+            tracked, arrivals = track_move(facts, command, place.slot, lookup.path, lookup.ancestors)
             return with_lineage(inode, replace(lineage, paths=tracked.paths)), (*effects, *arrivals)
         return with_lineage(inode, lineage), effects
     inode = with_lineage(inode, replace(lineage, paths=lineage_of(file).paths, document_id=document_id(file)))
