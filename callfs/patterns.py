@@ -70,6 +70,14 @@ def has_wildcards(text: str) -> bool:
     return re.search(rf"[*?]|{_SET}|\{{.*,.*\}}", text, re.DOTALL) is not None
 
 
+def mask(pattern: str, keep: str = "") -> str:
+    """Return a pattern of equal length with ``_`` over its sets and escapes, except the escape ``keep``."""
+    atoms = _ATOM.findall(pattern)
+    return "".join(
+        "_" * len(each) if each != keep and (_is_set(each) or _is_escape(each)) else each for each in atoms
+    )
+
+
 def alternatives(pattern: str) -> list[str]:
     """
     Check a pattern, and return those that its braces stand for. Braces without a comma are literal, as in a shell.
@@ -77,7 +85,7 @@ def alternatives(pattern: str) -> list[str]:
     :raises InvalidPattern: the pattern is malformed or has unsupported syntax.
     """
     atoms = _ATOM.findall(pattern)
-    masked = "".join("_" if _is_set(each) or _is_escape(each) else each for each in atoms)
+    masked = mask(pattern)
     for expression, problem in _REFUSED.items():
         if re.search(expression, masked):
             raise InvalidPattern(problem)

@@ -1,15 +1,19 @@
 """The patterns of ``--exclude`` and ``--exclude-from``."""
 
+import os
 import re
 import unicodedata
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import takewhile
+from pathlib import Path
 
 import click
 
 from callfs.cli.files.failures import UsageFailure
 from callfs.cli.files.trees import Item, Kind, lineage, parent
-from callfs.patterns import InvalidPattern, alternatives, escape, is_valid, translate
+from callfs.patterns import InvalidPattern, alternatives, escape, has_wildcards, is_valid, mask, translate
+from callfs.runtime.file_status import lexists
 from callfs.runtime.portable import WINDOWS
 
 _PLAIN_TOKEN = re.compile(r"\[[!^]?[^\]/]+\]|.", re.DOTALL)
@@ -22,6 +26,12 @@ _MISTAKES = {
     r"[^/]//+[^/]|(^|/)\.\.(/|$)|(/|^)\.$|/\./|^~/|^[A-Za-z]:/": "it is not below SOURCE; write it as /dir/name",
 }
 """The forms that other tools, shells and editors leave in a pattern, with which it would match nothing."""
+
+# These are searched in a pattern whose sets and escapes are masked.
+_WINDOWS_STAR = re.compile(r"(?<=[^/])(?<!\\\*)\\\*")
+_LIST = re.compile(r"\*\.[^\s,;|/]+[ ,;|]+[\w/*-]*\*\.[^\s,;|/]")
+_LIST_ITEM = re.compile(r"[^ ,;|]+")
+_GROUP = re.compile(r"(?<=\*\.)\([^()]+[|,][^()]+\)|\([^()\s]+\|[^()\s]+\)")
 
 exclude_from_option = click.option(
     "--exclude-from",
@@ -43,6 +53,39 @@ def given_patterns(values: Iterable[str], files: Iterable[str]) -> tuple[str, ..
         if problem := _problem(pattern):
             raise UsageFailure(f"{place} {_quoted(pattern)} is not a valid pattern: {problem}")
     return tuple(dict.fromkeys(pattern for _, pattern in given))
+
+
+def check_below_roots(patterns: Sequence[str], roots: Sequence[str]) -> None:
+    """
+    Check that no pattern starts with the local path of a source or target, unless it names an entry below one.
+
+    :param patterns: the result of :func:`given_patterns`.
+    :param roots: the command's local sources or targets, as typed.
+    :raises UsageFailure: a pattern does.
+    """
+    if not patterns:
+        return
+    spellings = {spelling for root in roots for spelling in _spellings(root)}
+    for pattern in patterns:
+        for option in alternatives(unicodedata.normalize("NFC", pattern)):
+            path = option.removeprefix("./")
+            # A bare name is meaningful: it matches at any depth, and also a source of that name.
+            starts = [path[: each.start()] for each in re.finditer("/|$", path) if "/" in path.rstrip("/")]
+            start = next((each for each in reversed(starts) if each in spellings), None)
+            if start is None or _exists_below(roots, path):
+                continue
+            rest = path.removeprefix(start)
+            advice = (
+                f"write '{rest}'"
+                if rest.strip("/")
+                else "leave that argument out, or write /name for an entry in it"
+            )
+            if not option.startswith("/"):
+                advice += f", or '/{path}' if you mean that path below it"
+            raise UsageFailure(
+                f"the exclusion {_quoted(pattern)} starts with the local path {start}, but patterns are relative "
+                f"to it; {advice}"
+            )
 
 
 def is_sync_state(name: str) -> bool:
@@ -173,7 +216,47 @@ def _problem(pattern: str) -> str | None:
     if WINDOWS and re.search(r"\\[*?]", pattern):
         return "no name on Windows has * or ?; separate names with /"
     mistakes = (problem for each in options for rule, problem in _MISTAKES.items() if re.search(rule, each))
-    return next(mistakes, None)
+    return next(mistakes, None) or next(filter(None, map(_foreign_form, options)), None)
+
+
+def _foreign_form(option: str) -> str | None:
+    """Return the correction for a Windows wildcard or a list. Both are valid syntax for an unlikely name."""
+    if star := _WINDOWS_STAR.search(mask(option, keep=r"\*")):
+        directory, rest = option[: star.start()], option[star.start() + 1 :]
+        working = f"{directory}/{'' if rest in ('*', '*.*') else rest.replace(r'\*', '/*')}"
+        return rf"\* is a literal star; separate names with / as in '{working}', or write [*] for a literal star"
+    masked = mask(option)
+    if group := _GROUP.search(masked):
+        choices = re.sub(r" *[|,] *", ",", option[group.start() + 1 : group.end() - 1].strip())
+        working = f"{option[: group.start()]}{{{choices}}}{option[group.end() :]}"
+        return rf"parentheses do not list alternatives; write '{working}', or \( for a parenthesis"
+    if _LIST.search(masked):
+        items = ",".join(option[each.start() : each.end()] for each in _LIST_ITEM.finditer(masked))
+        return f"a list would be taken for one name; write '{{{items}}}', or give each pattern separately"
+    return None
+
+
+def _spellings(root: str) -> Iterator[str]:
+    """Yield the ways in which a pattern can spell a local path."""
+    for each in (root, os.path.abspath(root), os.path.realpath(root), _as_in_shell(root)):
+        path = unicodedata.normalize("NFC", Path(each).as_posix())
+        yield from (path, escape(path))
+
+
+def _as_in_shell(root: str) -> str:
+    """Return an absolute path that starts with ``$PWD``, which keeps the symlinks that led to this directory."""
+    path = os.path.normpath(os.path.join(os.environ.get("PWD", ""), root))
+    return path if os.path.realpath(path) == os.path.realpath(root) else root
+
+
+def _exists_below(roots: Iterable[str], option: str) -> bool:
+    """Return whether the names before a pattern's first wildcard are a path below one of the roots."""
+    names = option.strip("/").split("/")
+    fixed = [
+        re.sub(r"\\(.)", r"\1", each)
+        for each in takewhile(lambda name: not has_wildcards(re.sub(r"\\.", "", name)), names)
+    ]
+    return bool(fixed) and any(lexists(os.path.join(root, *fixed)) for root in roots)
 
 
 def _quoted(pattern: str) -> str:

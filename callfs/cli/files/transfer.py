@@ -13,7 +13,13 @@ import click
 from callfs.cli.files.browse import write_to_stdout
 from callfs.cli.files.common import implied_option, jobs_option, printable
 from callfs.cli.files.copiers import Downloader, Uploader
-from callfs.cli.files.excludes import Excludes, exclude_from_option, given_patterns, is_sync_state
+from callfs.cli.files.excludes import (
+    Excludes,
+    check_below_roots,
+    exclude_from_option,
+    given_patterns,
+    is_sync_state,
+)
 from callfs.cli.files.failures import (
     STATUS_HELP,
     NameCollision,
@@ -125,6 +131,8 @@ def get(
                 f"{destination} is not a directory; multiple sources require a directory as the target"
             )
         check_unique_names(remote.name for remote in remotes)
+        copies = [f"{_as_directory(destination)}{remote.name}" for remote in remotes if target_is_directory]
+        check_below_roots(excludes, [destination, *copies])
         if has_several:
             destination = _as_directory(destination)
         options = SyncOptions(
@@ -257,6 +265,7 @@ def put(
         target = require_target("put", sources, target, f"{example}NAME" if target == STDIO else example)
         check_not_empty(*sources)
         sources = local_sources(sources)
+        check_below_roots(excludes, sources)
         if private and default_modes:
             raise UsageFailure("--private cannot be combined with --default-modes")
         remote = parse(target)

@@ -7,7 +7,7 @@ from typing import Any
 import click
 
 from callfs import paths
-from callfs.cli.files.excludes import Excludes, exclude_from_option, given_patterns
+from callfs.cli.files.excludes import Excludes, check_below_roots, exclude_from_option, given_patterns
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
 from callfs.cli.files.prompts import read_secret
 from callfs.cli.importing import overlap
@@ -91,6 +91,7 @@ def import_command(
     loaded = load_configuration(config_path(), warn=False)
     with report_failures("import") as failures:
         chosen = ImportOptions(excludes=Excludes(given_patterns(exclude, exclude_files)), **options)
+        check_below_roots(chosen.excludes.patterns, [source] if is_local(source) else [])
         opened = _open_source(loaded, source, destination, chosen.move, ca_file)
         exit_on_signals("import")
         import_tree(loaded.config, opened, destination, chosen, failures)

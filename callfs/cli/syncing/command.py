@@ -8,7 +8,13 @@ import click
 
 from callfs.cli.files.common import jobs_option, json_option, print_json, printable
 from callfs.cli.files.copiers import Uploader
-from callfs.cli.files.excludes import ExcludeOptions, Excludes, exclude_from_option, given_patterns
+from callfs.cli.files.excludes import (
+    ExcludeOptions,
+    Excludes,
+    check_below_roots,
+    exclude_from_option,
+    given_patterns,
+)
 from callfs.cli.files.failures import FAILURE_STATUS, STATUS_HELP, Failures, UsageFailure, report_failures
 from callfs.cli.files.home_hint import suggest_home_if_denied
 from callfs.cli.files.local_arguments import local_argument
@@ -148,6 +154,7 @@ def sync(
                 "--drop-exclude requires --two-way or a SOURCE on a server, and cannot be combined with --forget"
             )
         excludes = given_patterns(excludes, exclude_files)
+        check_below_roots(excludes, [each for each in (source, target) if not is_remote(each)])
         patterns = ExcludeOptions(excludes, dropped)
         if two_way:
             one_way = {"--delete": delete, "--allow-empty": allow_empty, "--checksum": checksum, "--share": share}

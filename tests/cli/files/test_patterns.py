@@ -6,7 +6,7 @@ import re
 import pytest
 
 from callfs.cli.files import excludes
-from callfs.cli.files.excludes import ExcludeOptions, Excludes, given_patterns
+from callfs.cli.files.excludes import ExcludeOptions, Excludes, check_below_roots, given_patterns
 from callfs.cli.files.failures import UsageFailure
 from callfs.metadata.name_patterns import NamePattern
 from callfs.patterns import InvalidPattern, compile_pattern
@@ -32,6 +32,17 @@ from tests.cli.files.test_commands import contents
         (r"\$RECYCLE.BIN", ["$RECYCLE.BIN/"], ["RECYCLE.BIN/"]),
         ("/a**z", ["az", "a/b/z"], ["b/az"]),
         ("/*a**/b", ["aab", "ca/d/b"], ["c/ab"]),
+        ("* (1).jpg", ["a (1).jpg"], ["a.jpg"]),
+        ("Copy of *.jpg", ["Copy of a.jpg"], ["a.jpg"]),
+        ("Copy of *", ["Copy of a"], ["a"]),
+        ("Smith, J*", ["Smith, Jo"], ["Smith"]),
+        ("* conflicted copy *", ["a conflicted copy 1"], ["a"]),
+        ("*.txt (*)", ["a.txt (1)"], ["a.txt"]),
+        ("v1.2 *.pdf", ["v1.2 a.pdf"], ["a.pdf"]),
+        ("{*.raw,*.cr2}", ["a.raw", "a.cr2"], ["a.jpg"]),
+        (r"*.raw\,*.cr2", ["a.raw,b.cr2"], ["a.raw"]),
+        ("cache[*]", ["cache*"], ["cache/"]),
+        (r"d/\*", ["d/*"], ["d/a"]),
         ("*(1).jpg", ["a (1).jpg"], ["1.jpg"]),
         (r"\!old\ ", ["!old "], ["!old"]),
         ("Icon[\r]", ["Icon\r"], ["Icon", "Icons"]),
@@ -61,6 +72,13 @@ REFUSED = {
     r"photos\raw": "separate names with /",
     r".*\.raw$": "backslash",
     "raw\\": "backslash",
+    r"cache\*": "'cache/', or write [*]",
+    r"cache\*.*": "'cache/', or write [*]",
+    r"cache\*.tmp": "'cache/*.tmp'",
+    "*.raw,*.cr2": "'{*.raw,*.cr2}'",
+    "*.raw *.cr2": "'{*.raw,*.cr2}'",
+    "*.raw, *.cr2;*.dng": "'{*.raw,*.cr2,*.dng}'",
+    "*.(raw|cr2)": "'*.{raw,cr2}'",
     "!keep": "include",
     "- *.raw": "include",
     "'*.raw'": "quotes",
@@ -79,6 +97,38 @@ def test_refused_forms(pattern):
         given_patterns([pattern], [])
 
 
+@pytest.mark.parametrize("name", ["a.raw,b.cr2", "a.(raw|cr2)", "cache*"])
+def test_a_search_takes_the_forms_that_only_exclusions_refuse(name):
+    assert NamePattern(name.replace("*", r"\*").replace("a.", "*.").replace("b.", "*.")).matches(name)
+
+
+@pytest.mark.parametrize("root", ["dst", "./dst/"])
+@pytest.mark.parametrize("start", ["dst", "./dst", "{}/dst"])
+@pytest.mark.parametrize("rest", ["/cache", "/cache/", "/cache/*.raw"])
+def test_a_pattern_that_starts_with_the_local_path(tmp_path, monkeypatch, root, start, rest):
+    monkeypatch.chdir(tmp_path)
+    start = start.format(tmp_path.as_posix())
+    with pytest.raises(UsageFailure, match=re.escape(f"write '{rest}'")):
+        check_below_roots([start + rest], [root])
+    check_below_roots([rest, "dst", "dst/", "/dst/cache", "dst2/cache"], [root])
+    (tmp_path / "dst" / start.lstrip("/") / "cache").mkdir(parents=True)
+    check_below_roots([start + rest], [root])
+
+
+def test_commands_refuse_their_local_path(run, files, folder, home):
+    files.write(f"{home}/d/plain", b"plain")
+    create(folder / "t", "cache/only")
+    before = contents(folder / "t")
+    for pattern, *command in (
+        ("t/cache", "sync", "--delete", f":{home}/d", "t"),
+        (f"{folder.as_posix()}/t/cache", "sync", "--two-way", "t", f":{home}/new"),
+        ("t/cache", "put", "t", f":{home}/new"),
+        ("t/d/cache", "get", f":{home}/d", "t"),
+    ):
+        assert "write '/cache'" in run(*command, "--exclude", pattern, status=2).stderr
+    assert (contents(folder / "t"), files.exists(f"{home}/new")) == (before, False)
+
+
 def test_a_windows_separator_is_no_escape(monkeypatch):
     monkeypatch.setattr(excludes, "WINDOWS", True)
     with pytest.raises(UsageFailure, match="separate names with /"):
@@ -95,6 +145,9 @@ def test_a_windows_separator_is_no_escape(monkeypatch):
         (r"a\b*", r"a\bc", True),
         ("Icon\r", "Icon\r", True),
         ("*[", "a[", True),
+        (r"cache\*", "cache*", True),
+        ("*.raw,*.cr2", "a.raw,b.cr2", True),
+        ("*.(raw|cr2)", "a.(raw|cr2)", True),
         ("!old ", "!old ", True),
     ],
 )
