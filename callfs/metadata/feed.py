@@ -56,7 +56,7 @@ class EntryState(msgspec.Struct, frozen=True, array_like=True):
     writer: str | None = None
 
 
-class Change(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
+class Change(msgspec.Struct, frozen=True, array_like=True):
     """
     An entry of the change feed.
 

@@ -236,7 +236,9 @@ class Append(msgspec.Struct, frozen=True):
     @property
     def value(self) -> bytes:
         """The value of the record."""
-        return msgspec.msgpack.encode(self.change)
+        # A cursor has the digest of its entry, so a command of an old log must give the bytes that it gave before.
+        fields = msgspec.structs.astuple(self.change)
+        return msgspec.msgpack.encode(fields[:-1] if self.change.began_at is None else fields)
 
 
 Effect = (
