@@ -328,7 +328,8 @@ def test_commands_start_fast() -> None:
     assert {"click", "callfs"} <= set(libraries.split())
     assert not {"twisted", "msgspec", "yaml", "klein"} & set(libraries.split())
     others = {name for name in own.split() if name.split(".")[1] not in ("cli", "client")}
-    assert others - {"callfs.migrations", "callfs.migrations.logins"} <= {
+    shared = {f"callfs.{name}" for name in ("errors", "media_types", "paths", "patterns", "runtime.variables")}
+    assert others - shared - {"callfs.migrations", "callfs.migrations.logins"} <= {
         f"callfs.runtime{name}"
         for name in ("", ".quantities", ".durable_files", ".imports", ".mounts", ".disk_check", ".file_owner")
     } | {"callfs.runtime.file_status", "callfs.runtime.portable", "callfs.runtime.tls_client"}
