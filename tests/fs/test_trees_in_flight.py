@@ -88,7 +88,8 @@ class TestCopies(TreeCase):
 class TestArchives(TreeCase):
     async def names(self, tops=(), ahead_bytes=tree_reader.READ_AHEAD_BYTES):
         reading = Reading(ahead_bytes)
-        chunks = [each async for each in archive(self.filesystem, ADMIN, "/s/d", Closed.NAMED, tops, None, reading)]
+        stream = archive(self.filesystem, ADMIN, "/s/d", Closed.NAMED, tops, None, reading, None)
+        chunks = [each async for each in stream]
         return [f"/s/{each}" for each in zipfile.ZipFile(io.BytesIO(b"".join(chunks))).namelist()]
 
     async def test_a_directory(self):

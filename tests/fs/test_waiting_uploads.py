@@ -34,17 +34,30 @@ class TestWaitingUploads(EngineCase):
         await self.refused(BadRequest, visit.done)
         assert (await self.uploads.peek(ALICE, self.id)).offset == 4
 
-    async def test_a_waiting_publication_does_not_replace_a_newer_file(self):
+    async def overtaken_publication(self):
+        """Return a request whose publication waits while its file is replaced, and the turn that it waits for."""
         feed = body(LARGE, is_complete=False)
-        request = started(self.uploads.receive(ALICE, self.id, 0, feed))
+        visit = Visit(self.clock, lambda: self.uploads.receive(ALICE, self.id, 0, feed))
         await settled(lambda: self.memory.used_bytes > 0)
         filling = self.fill()
         feed.give(None)
         turn = await filling
         await settled(lambda: self.memory.queue.waiting == 1)
+        await self.advance(0.01)
         await self.put("/f", b"newer", declared_size=5)
+        return visit, turn
+
+    async def test_a_publication_whose_client_waits_is_not_refused(self):
+        visit, turn = await self.overtaken_publication()
         turn.release()
-        await self.refused(ResourceLocked, request)
+        await visit.done
+        assert await self.content("/f") == LARGE
+
+    async def test_a_publication_whose_client_has_left_does_not_replace_a_newer_file(self):
+        visit, turn = await self.overtaken_publication()
+        visit.close()
+        turn.release()
+        await self.refused(ResourceLocked, visit.done)
         assert await self.content("/f") == b"newer"
         assert (await self.uploads.progress(ALICE, self.id)).etag
         assert await self.content("/f") == LARGE
