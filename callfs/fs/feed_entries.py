@@ -10,6 +10,7 @@ import hashlib
 import re
 from collections.abc import AsyncGenerator
 from dataclasses import dataclass
+from itertools import count
 
 from callfs.errors import BadRequest, CursorExpired
 from callfs.metadata.feed import CHANGES, Change, name_of
@@ -83,10 +84,12 @@ async def read_after(metadata: IMetadataStore, cursor: Cursor, limit: int) -> li
     )
 
 
-async def newest_changes(metadata: IMetadataStore, batch_size: int, limit: int) -> AsyncGenerator[Change]:
-    """Yield up to ``limit`` changes from the end of the feed, newest first."""
+async def newest_changes(
+    metadata: IMetadataStore, batch_size: int, limit: int | None = None
+) -> AsyncGenerator[Change]:
+    """Yield the changes from the end of the feed, newest first."""
     start, end = prefix_range(CHANGES.prefix)
-    for _ in range(limit // batch_size):
+    for _ in count() if limit is None else range(limit // batch_size):
         batch = CHANGES.decode(await metadata.records(start, end, batch_size, reverse=True))
         for entry in batch:
             yield entry.value

@@ -1,14 +1,18 @@
 """A change that waits for a lock ends with its client, although it is shielded."""
 
+from functools import partial
+
 from twisted.internet.defer import CancelledError, Deferred
 
 from callfs.errors import MetadataUnavailable, PreconditionFailed, ServerBusy
 from callfs.fs.buckets.multipart import MultipartUploads
 from callfs.fs.buckets.versions import Versions
+from callfs.fs.feed_entries import newest_changes
 from callfs.fs.types import MoveRequest
 from callfs.fs.write import ordering
 from callfs.metadata.buckets.multipart import UploadState
-from callfs.metadata.commands import SetDirectory
+from callfs.metadata.commands import SetDirectory, WriteRecords
+from callfs.metadata.feed import CHANGES, name_of
 from callfs.metadata.history.policy import HistoryPolicy
 from callfs.model import NO_PRECONDITIONS, Preconditions
 from callfs.runtime.requesters import ClientLeft, outliving
@@ -282,11 +286,24 @@ class TestWritesWithoutClient(EngineCase):
             assert await self.content(path) == expected
 
     async def test_a_later_upload_counts_after_the_feed_has_lost_it(self):
-        self.patch(ordering, "_MAX_ENTRIES", 0)
+        self.patch(ordering, "newest_changes", partial(newest_changes, limit=0))
         visit, finish = await self.begin(LARGE)
         visit.close()
         await self.put("/f", b"later")
         await self.refused(ServerBusy, finish())
+
+    async def test_a_later_removal_counts_after_many_other_changes(self):
+        await self.put("/f", b"old")
+        visit, finish = await self.begin(LARGE)
+        await self.filesystem.session(ALICE).remove("/f", False, False, NO_PRECONDITIONS)
+        await self.put("/other")
+        (newest,) = await CHANGES.read_page(self.store, after=name_of(2))
+        for first in range(4, 11_000, 1000):
+            entries = tuple(CHANGES.create(name_of(first + each), newest.value) for each in range(1000))
+            await self.store.apply(WriteRecords(at=self.filesystem.context.now(), lock="feed", writes=entries))
+        visit.close()
+        await self.refused(ServerBusy, finish())
+        assert await self.store.get("/f") is None
 
     async def test_behind_a_proxy_only_a_later_request_takes_precedence(self):
         writes = [await self.begin(data) for data in (b"first", b"second", b"third")]

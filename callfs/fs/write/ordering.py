@@ -28,8 +28,6 @@ from callfs.runtime import requesters
 _CHANGED_MEANWHILE = "the file was changed while its upload was waiting; retry to replace it"
 _ANY = ("*",)
 _BATCH_ENTRIES = 100
-_MAX_ENTRIES = 10_000
-"""The number of recent changes that are searched."""
 
 _Apply = Callable[[Preconditions], Awaitable[Written]]
 
@@ -138,14 +136,14 @@ async def is_superseded(context: FileContext, path: str, current: Inode | None, 
                 has_seen_current = True
     if current is None or has_seen_current:
         return False
-    # The search has not reached this write. It began shortly before its content was stored.
+    # The feed no longer has this write. It began shortly before its content was stored.
     return is_later(current.created_at if current.blob is None else written_at(current))
 
 
 async def _changes_after(context: FileContext, after_at: int) -> AsyncGenerator[Change]:
     """Yield the changes of contents and names at the end of the feed that were made after a time."""
     older_count = 0
-    async with aclosing(newest_changes(context.metadata, _BATCH_ENTRIES, _MAX_ENTRIES)) as changes:
+    async with aclosing(newest_changes(context.metadata, _BATCH_ENTRIES)) as changes:
         async for change in changes:
             if change.at <= after_at:
                 # The times are not sorted, because a command can wait, and the clocks of nodes differ.
