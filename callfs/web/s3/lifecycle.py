@@ -1,7 +1,7 @@
 """The lifecycle configuration of buckets, and the header that tells when an object expires."""
 
 import secrets
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from urllib.parse import quote
 
 from msgspec.structs import replace
@@ -50,7 +50,7 @@ async def get_bucket_lifecycle(request: S3Request) -> Response:
 @OPERATIONS.add("PutBucketLifecycleConfiguration", "PUT", BUCKET, "lifecycle")
 async def put_bucket_lifecycle(request: S3Request) -> Response:
     """Replace the rules."""
-    await request.fs.buckets.find(request.principal, request.bucket_path, Level.MANAGE)
+    bucket = await request.fs.buckets.find(request.principal, request.bucket_path, Level.MANAGE)
     if (minimum := request.headers.get(_MINIMUM, _MINIMUMS[0])) not in _MINIMUMS:
         raise invalid_argument(_MINIMUM, minimum, f"must be {' or '.join(_MINIMUMS)}")
     root = await read_xml(request, "LifecycleConfiguration", max_bytes=_MAX_BODY_BYTES, max_elements=50 * MAX_RULES)
@@ -60,6 +60,8 @@ async def put_bucket_lifecycle(request: S3Request) -> Response:
     for rule in map(_parse_rule, root.nodes):
         if rules.setdefault(rule.id, rule) is not rule:
             raise invalid_argument("ID", rule.id, "must be unique")
+    if (stored := await request.fs.buckets.lifecycles.get(bucket)) is not None:
+        _check_none_awakes(stored.rules, rules.values())
     await request.fs.buckets.lifecycles.put(request.principal, request.bucket_path, list(rules.values()), minimum)
     return Response(headers={_MINIMUM: minimum})
 
@@ -86,6 +88,20 @@ def expiration_under(rules: Sequence[Rule], request: S3Request, inode: Inode) ->
         return {}
     rule_id = quote(expiry[1].id, safe=" /")
     return {"x-amz-expiration": f'expiry-date="{http_date(expiry[0])}", rule-id="{rule_id}"'}
+
+
+def _check_none_awakes(stored: Iterable[Rule], rules: Iterable[Rule]) -> None:
+    """
+    Refuse a rule that would start to delete only because it is sent again.
+
+    A stored prefix that still has its slash matches no key. Clients send all rules in order to change one.
+    """
+    idle = {prefix for rule in stored if (prefix := rule.filter.prefix or "").startswith("/")}
+    for rule in rules:
+        if (prefix := rule.filter.slashes + (rule.filter.prefix or "")) in idle:
+            raise invalid_argument(
+                "Prefix", prefix, "has matched no key so far; remove its rule, or its slash to apply the rule"
+            )
 
 
 def _parse_rule(node: Node) -> Rule:

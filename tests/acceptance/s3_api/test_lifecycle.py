@@ -2,21 +2,24 @@
 
 import json
 import re
+import sqlite3
+import zlib
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
 
 import pytest
+from msgspec import msgpack
 from msgspec.structs import replace
 
-from callfs.fs.buckets.lifecycle import Filter, Rule, expiry_of
+from callfs.fs.buckets.lifecycle import Filter, Lifecycle, Rule, expiry_of
 from callfs.metadata.buckets.versioning import DAY
 from callfs.metadata.history.periods import with_new_period
 from callfs.model import ROOT_INODE, InodeType
 from tests.acceptance.conftest import DaemonShare
 from tests.acceptance.test_permission_levels import call
 from tests.support.commands import Commands
-from tests.support.daemon import callfs
+from tests.support.daemon import Daemon, callfs
 from tests.support.s3_api import new_bucket, refused, s3_client, s3_settings
 from tests.support.waiting import eventually
 from tests.tiers import sized
@@ -137,6 +140,27 @@ def test_a_prefix_loses_its_leading_slashes_as_keys_do(s3, bucket):
     policy = {"Version": "2012-10-17", "Statement": [statement | {"Resource": f"arn:aws:s3:::{bucket}//cam/*"}]}
     with refused(400, "MalformedPolicy"):
         s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps(policy))
+
+
+def test_a_stored_prefix_with_a_slash_does_not_start_to_match_by_accident(tmp_path):
+    with closing(Daemon(tmp_path, s3_settings())) as node:
+        node.start()
+        with closing(s3_client(node)) as s3:
+            bucket = new_bucket(s3)
+            set_rules(s3, bucket, {"Filter": {"Prefix": "cam/"}, **ONE_DAY})
+            with closing(sqlite3.connect(node.database)) as database, database:
+                query = "SELECT key, value FROM records WHERE key LIKE 'bucket/%lifecycle%'"
+                ((key, value),) = database.execute(query)
+                stored = Lifecycle.decode(msgpack.decode(value))
+                stored = replace(stored, rules=(replace(stored.rules[0], filter=Filter(prefix="/cam/")),))
+                value = msgpack.encode(zlib.compress(msgpack.encode(stored)))
+                database.execute("UPDATE records SET value = ? WHERE key = ?", (value, key))
+            (idle,) = s3.get_bucket_lifecycle_configuration(Bucket=bucket)["Rules"]
+            other = {"Filter": {"Prefix": "/logs/"}, **ONE_DAY}
+            with refused(400, "InvalidArgument"):
+                set_rules(s3, bucket, idle, other)
+            set_rules(s3, bucket, idle | {"Filter": {"Prefix": "cam/"}}, other)
+            set_rules(s3, bucket, other)
 
 
 def test_only_matching_objects_and_uploads_expire(s3, alice, bucket):
