@@ -31,6 +31,7 @@ _MISTAKES = {
 _WINDOWS_STAR = re.compile(r"(?<=[^/])(?<!\\\*)\\\*")
 _LIST = re.compile(r"\*\.[^\s,;|/]+[ ,;|]+[\w/*-]*\*\.[^\s,;|/]")
 _LIST_ITEM = re.compile(r"[^ ,;|]+")
+_SEPARATED_ITEM = re.compile(r"(?:\{[^}]*\}|[^,;|])+")
 _GROUP = re.compile(r"(?<=\*\.)\([^()]+[|,][^()]+\)|\([^()\s]+\|[^()\s]+\)")
 
 exclude_from_option = click.option(
@@ -102,6 +103,9 @@ class Excludes:
     deletion in any case. Brackets, braces and backslashes also match their own text, so ``Trip [2024]`` excludes
     that name besides ``Trip 2``.
 
+    ``cache,tmp`` is one name, as ``Smith, John`` is. It was probably meant as a list if an entry matches only one
+    of its items, so looking up such an entry raises :class:`UsageFailure`.
+
     :param patterns: the result of :func:`given_patterns`, or patterns that a sync has saved.
     :param sync_state: whether to also exclude the names for which :func:`is_sync_state` is true.
     """
@@ -111,9 +115,15 @@ class Excludes:
         self._sync_state = sync_state
         self._expressions = _compile(self.patterns)
         self._caseless = [re.compile(each.pattern, each.flags | re.IGNORECASE) for each in self._expressions]
+        self._lists = {each: _compile(items) for each in self.patterns if (items := _items_of(each))}
 
     def __contains__(self, item: Item) -> bool:
-        return (self._sync_state and is_sync_state(item.name)) or _matches(self._expressions, item)
+        if (self._sync_state and is_sync_state(item.name)) or _matches(self._expressions, item):
+            return True
+        for pattern, expressions in self._lists.items():
+            if _matches(expressions, item):
+                raise _meant_as_list(pattern, item)
+        return False
 
     def matches(self, path: str, is_directory: bool) -> bool:
         """Return whether the entry at a relative path is excluded."""
@@ -234,6 +244,21 @@ def _foreign_form(option: str) -> str | None:
         items = ",".join(option[each.start() : each.end()] for each in _LIST_ITEM.finditer(masked))
         return f"a list would be taken for one name; write '{{{items}}}', or give each pattern separately"
     return None
+
+
+def _items_of(pattern: str) -> list[str]:
+    """Return the patterns between commas, semicolons or bars, or nothing if the pattern cannot be a list."""
+    items = [pattern[each.start() : each.end()].strip() for each in _SEPARATED_ITEM.finditer(mask(pattern))]
+    return items if len(items) > 1 and all(each.strip("*?/") for each in items) else []  # *,v is a name
+
+
+def _meant_as_list(pattern: str, item: Item) -> UsageFailure:
+    as_name = re.sub(r"(?<!\\)[,;|]", r"\\\g<0>", pattern)
+    as_list = f"{{{','.join(_items_of(pattern))}}}"
+    return UsageFailure(
+        f"the exclusion {_quoted(pattern)} is one name, so it does not cover {_quoted(item.path)}; write "
+        f"'{as_list}' for a list, or '{as_name}' for that name, and end a saved pattern with --drop-exclude"
+    )
 
 
 def _spellings(root: str) -> Iterator[str]:

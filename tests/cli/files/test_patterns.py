@@ -35,7 +35,8 @@ from tests.cli.files.test_commands import contents
         ("* (1).jpg", ["a (1).jpg"], ["a.jpg"]),
         ("Copy of *.jpg", ["Copy of a.jpg"], ["a.jpg"]),
         ("Copy of *", ["Copy of a"], ["a"]),
-        ("Smith, J*", ["Smith, Jo"], ["Smith"]),
+        ("Smith, J*", ["Smith, Jo"], ["Smith, Al"]),
+        (r"Smith\, J*", ["Smith, Jo"], ["Smith", "Jo"]),
         ("* conflicted copy *", ["a conflicted copy 1"], ["a"]),
         ("*.txt (*)", ["a.txt (1)"], ["a.txt"]),
         ("v1.2 *.pdf", ["v1.2 a.pdf"], ["a.pdf"]),
@@ -238,6 +239,45 @@ def test_no_excluded_entry_is_uploaded(run, files, folder, home, options, comman
     if "--two-way" in command:
         run(*command, "t", f":{home}/t")
     assert [each.name for each in files.list(f"{home}/t")] == ["plain"]
+
+
+@pytest.mark.parametrize("pattern", ["cache,tmp", "cache, tmp", "Thumbs.db;cache/", "*.tmp|/cache"])
+def test_a_list_stops_at_an_entry_that_it_names(pattern):
+    rules = Excludes(given_patterns([pattern], []))
+    assert not rules.matches("other", True)
+    with pytest.raises(UsageFailure, match="does not cover 'cache'") as failure:
+        rules.matches("cache", True)
+    as_list, as_name = re.findall(r"'([^']+)' for", str(failure.value))
+    assert Excludes(given_patterns([pattern, as_list], [])).matches("cache", True)
+    assert not Excludes(given_patterns([as_name], [])).matches("cache", True)
+
+
+@pytest.mark.parametrize(
+    ("pattern", "name"), [("Smith, John", "Smith, John"), ("*,v", "main.c,v"), ("{a,b}c", "bc"), ("[a,b]c", ",c")]
+)
+def test_a_name_can_have_a_comma(pattern, name):
+    rules = Excludes(given_patterns([pattern], []))
+    assert [rules.matches(each, False) for each in (name, "a", "v")] == [True, False, False]
+
+
+def test_no_command_touches_what_a_list_names(run, files, folder, home):
+    files.write(f"{home}/plain/file", b"plain")
+    files.write(f"{home}/full/d/cache", b"remote")
+    create(folder / "t", "gone/cache/only")
+    create(folder / "s", "file")
+    for command in (
+        ("sync", "--delete", f":{home}/plain", "t"),
+        ("sync", "--delete", "s", f":{home}/full"),
+        ("sync", "t", f":{home}/new"),
+        ("put", "t", f":{home}/new"),
+        ("get", f":{home}/full", "got"),
+        ("sync", "--two-way", "t", f":{home}/both"),
+    ):
+        assert "'{cache,tmp}'" in run(*command, "--exclude", "cache,tmp", status=2).stderr, command
+    assert [each.relative_to(folder).as_posix() for each in folder.rglob("cache")] == ["t/gone/cache"]
+    assert (folder / "t/gone/cache/only").exists()
+    found = run("find", home, "--json", "--name", "{cache,only}").stdout.splitlines()
+    assert [json.loads(line)["path"] for line in found] == [f"{home}/full/d/cache"]
 
 
 def test_get_find_and_watch(run, files, folder, home, options):
