@@ -2,6 +2,7 @@
 
 from functools import partial
 
+import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
 from callfs.errors import MetadataUnavailable, PreconditionFailed, ServerBusy
@@ -11,8 +12,7 @@ from callfs.fs.feed_entries import newest_changes
 from callfs.fs.types import MoveRequest
 from callfs.fs.write import ordering
 from callfs.metadata.buckets.multipart import UploadState
-from callfs.metadata.commands import SetDirectory, WriteRecords
-from callfs.metadata.feed import CHANGES, name_of
+from callfs.metadata.commands import SetDirectory
 from callfs.metadata.history.policy import HistoryPolicy
 from callfs.model import NO_PRECONDITIONS, Preconditions
 from callfs.runtime.requesters import ClientLeft, outliving
@@ -292,15 +292,13 @@ class TestWritesWithoutClient(EngineCase):
         await self.put("/f", b"later")
         await self.refused(ServerBusy, finish())
 
+    @pytest.mark.slow
     async def test_a_later_removal_counts_after_many_other_changes(self):
         await self.put("/f", b"old")
         visit, finish = await self.begin(LARGE)
         await self.filesystem.session(ALICE).remove("/f", False, False, NO_PRECONDITIONS)
-        await self.put("/other")
-        (newest,) = await CHANGES.read_page(self.store, after=name_of(2))
-        for first in range(4, 11_000, 1000):
-            entries = tuple(CHANGES.create(name_of(first + each), newest.value) for each in range(1000))
-            await self.store.apply(WriteRecords(at=self.filesystem.context.now(), lock="feed", writes=entries))
+        for number in range(10_100):
+            await self.put(f"/other/{number}", b"")
         visit.close()
         await self.refused(ServerBusy, finish())
         assert await self.store.get("/f") is None
