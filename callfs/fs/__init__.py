@@ -35,7 +35,7 @@ The users' file operations, built on :mod:`callfs.storage`, the metadata store a
 - ``copies/``: server-side copies
 - ``links/``: share links
 - ``uploads/``, ``open_multipart``: resumable uploads, and the multipart uploads of S3 by user
-- ``upload_index``: finds the unfinished uploads in a directory
+- ``upload_index``: finds and sums the unfinished uploads of a directory or a customer
 - ``upload_limits``: the number of unfinished uploads that a user or a token may have
 - ``imports/``: the node's part of ``callfs import``
 - ``buckets/``: the operations that only the S3 API has

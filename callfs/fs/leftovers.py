@@ -25,9 +25,12 @@ from callfs import paths
 from callfs.errors import Conflict, NotFound, QuotaExceeded, RateLimited
 from callfs.fs.context import FileContext
 from callfs.fs.open_multipart import UnfinishedMultipart
+from callfs.fs.upload_limits import Uploader
+from callfs.fs.usage.open_uploads import UploadSummary
 from callfs.metadata.accounts import KEYS, SESSIONS, USERS, is_session
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.decisions.tree import lock_records
+from callfs.model import Principal
 
 
 class Endings:
@@ -127,7 +130,7 @@ async def in_the_way(
 async def make_room(
     context: FileContext,
     refusal: QuotaExceeded | RateLimited,
-    user: str,
+    principal: Principal,
     continued_id: str = "",
     is_new_shared: bool = False,
     superseded: Collection[str] = (),
@@ -140,9 +143,13 @@ async def make_room(
     :param superseded: see :func:`in_the_way`.
     """
     is_of_directory = isinstance(refusal, QuotaExceeded) and bool(refusal.excess and refusal.excess[0])
-    claims = []
-    for upload in await context.usage.uploads.within(context.metadata, refusing_directory(refusal)):
-        is_own = upload.uploader.user == user
+    claims, of_everyone = [], is_of_directory and bool(continued_id)
+    is_of_root = of_everyone and refusing_directory(refusal) == paths.ROOT
+    # The root's sum includes the uploads of former buckets, if a crash has prevented their removal.
+    if is_of_root and await UnfinishedMultipart(context).remove_orphans():
+        return True
+    for upload in await _suspects(context, refusal, principal, of_everyone, superseded):
+        is_own = upload.uploader.user == principal.user
         is_reserved = is_new_shared and is_own and upload.is_shared
         if upload.id != continued_id and (is_reserved or (continued_id if is_of_directory else is_own)):
             size = upload.claimed_bytes if is_reserved else upload.parts.bytes
@@ -153,10 +160,29 @@ async def make_room(
     return bool(found)
 
 
+async def _suspects(
+    context: FileContext,
+    refusal: QuotaExceeded | RateLimited,
+    principal: Principal,
+    of_everyone: bool,
+    superseded: Collection[str],
+) -> list[UploadSummary]:
+    """Return the stored uploads that may both cause a refusal and have to make way, oldest first."""
+    metadata, uploads = context.metadata, context.usage.uploads
+    if isinstance(refusal, RateLimited):
+        return sorted(await uploads.of(metadata, Uploader.of(principal)))
+    user, endings = None if of_everyone else principal.user, Endings(context)
+    found: dict[str, UploadSummary] = {}
+    for index, place in await uploads.indexes_of(metadata, refusing_directory(refusal)):
+        abandoned = await index.maybe_abandoned(place, user, endings.is_abandoned)
+        found |= {each.id: each for each in (*abandoned, *map(index.get, superseded)) if each is not None}
+    return sorted(found.values())
+
+
 async def with_room[R](
     context: FileContext,
     admit: Callable[[], Awaitable[R]],
-    user: str,
+    principal: Principal,
     continued_id: str = "",
     is_new_shared: bool = False,
 ) -> R:
@@ -164,6 +190,6 @@ async def with_room[R](
     try:
         return await admit()
     except (QuotaExceeded, RateLimited) as refusal:
-        if not await make_room(context, refusal, user, continued_id, is_new_shared):
+        if not await make_room(context, refusal, principal, continued_id, is_new_shared):
             raise
     return await admit()

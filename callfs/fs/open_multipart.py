@@ -1,8 +1,8 @@
 """
 The multipart uploads as the rest of CallFS sees them: listed, limited and removed like resumable uploads.
 
-Uploads are indexed by bucket, so listing a user's uploads reads all records. Creating and continuing an upload use
-:mod:`callfs.fs.usage.open_uploads` instead.
+The store indexes uploads by bucket and key. Questions about a user or a quota go to
+:mod:`callfs.fs.usage.open_uploads`.
 """
 
 from collections.abc import AsyncIterator, Sequence
@@ -12,6 +12,7 @@ from typing import NamedTuple
 from callfs import paths
 from callfs.errors import NotFound
 from callfs.fs.context import FileContext
+from callfs.fs.usage.open_uploads import UploadSummary
 from callfs.metadata.buckets.multipart import (
     AbortUpload,
     is_own,
@@ -21,8 +22,9 @@ from callfs.metadata.buckets.multipart import (
     state_of,
     upload_path,
 )
-from callfs.metadata.history.items import UPLOADS, Kind, retained_of
-from callfs.metadata.quotas import quotas_along
+from callfs.metadata.history.items import UPLOADS, Kind, retained_of, upload_name
+from callfs.metadata.quotas import NOTHING, Totals, quotas_along
+from callfs.metadata.records import truncated
 from callfs.model import ROOT_INODE_ID, Inode, Principal
 
 
@@ -57,19 +59,48 @@ class OpenUpload(NamedTuple):
         return principal.token is None and is_own(principal, self.item, self.path or retained_of(self.item).path)
 
 
+def upload_prefixes(path: str, bucket: Inode | None) -> list[str]:
+    """
+    Return the prefixes in :data:`UPLOADS` that cover the uploads at and below a path other than the root.
+
+    :param bucket: the inode at the path's first level.
+    """
+
+    def of_key(bucket_id: str, key: str) -> list[str]:
+        exact, below = upload_name(bucket_id, key), f"{bucket_id}/{truncated(key + '/')}"
+        return [below] if exact.startswith(below) else [exact, below]  # a long key is truncated
+
+    prefixes = of_key(ROOT_INODE_ID, path[1:])
+    if bucket is not None:
+        prefixes += [f"{bucket.id}/"] if bucket.path == path else of_key(bucket.id, key_of(path))
+    return prefixes
+
+
+def _received(upload: UploadSummary) -> Totals:
+    return Totals(1, upload.parts.bytes) if upload.parts.bytes else NOTHING
+
+
 class UnfinishedMultipart:
     """The queries and removals that are not tied to one object."""
 
     def __init__(self, context: FileContext) -> None:
         self._context = context
 
-    async def scan(self, bucket_id: str = "", user: str | None = None) -> AsyncIterator[OpenUpload]:
-        """Yield all uploads, or a user's, or those that may be for a bucket. No permissions are checked."""
+    async def scan(self, user: str | None = None) -> AsyncIterator[OpenUpload]:
+        """Yield all uploads, or a user's. No permissions are checked."""
         buckets: dict[str, str | None] = {}
-        for prefix in (bucket_id, f"{ROOT_INODE_ID}/") if bucket_id else ("",):
+        async for record in UPLOADS.read_all(self._context.metadata):
+            if user in (None, record.value.owner):
+                yield await self._locate(record.value, buckets)
+
+    async def within(self, path: str, chain: Sequence[Inode]) -> AsyncIterator[OpenUpload]:
+        """Yield the uploads at and below a path, given the inodes along it. No permissions are checked."""
+        buckets: dict[str, str | None] = {}
+        for prefix in [""] if path == paths.ROOT else upload_prefixes(path, chain[1] if len(chain) > 1 else None):
             async for record in UPLOADS.read_all(self._context.metadata, prefix):
-                if user in (None, record.value.owner):
-                    yield await self._locate(record.value, buckets)
+                upload = await self._locate(record.value, buckets)
+                if upload.path is not None and paths.is_within(upload.path, path):
+                    yield upload
 
     async def _locate(self, item: Inode, buckets: dict[str, str | None]) -> OpenUpload:
         retained = retained_of(item)
@@ -88,24 +119,22 @@ class UnfinishedMultipart:
 
     async def list(self, principal: Principal, of_everyone: bool = False) -> Sequence[OpenUpload]:
         """Return the principal's S3 uploads, oldest first. For an administrator, ``of_everyone`` adds the rest."""
-        of_everyone &= principal.is_admin
-        uploads = self.scan(user=None if of_everyone else principal.user)
-        found = [each async for each in uploads if of_everyone or each.is_open_to(principal)]
+        if of_everyone and principal.is_admin:
+            found = [each async for each in self.scan()]
+        else:
+            buckets: dict[str, str | None] = {}
+            items = await self._context.usage.uploads.sent_by(self._context.metadata, principal, is_shared=False)
+            found = [each for item in items if (each := await self._locate(item, buckets)).is_open_to(principal)]
         return sorted((each for each in found if not is_resumable(each.item)), key=lambda each: each.id)
 
-    async def reserved(self, path: str, chain: Sequence[Inode], upload_id: str) -> Sequence[tuple[str, int]]:
-        """Return the paths and sizes of the other uploads that may count against the quotas along a path."""
-        limited = [part[-1] for part, _ in quotas_along(chain, path)]
-        if not limited:
-            return ()
-        is_global = any(each.path == paths.ROOT for each in limited)
-        found, buckets = [], dict[str, str | None]()
-        for each in await self._context.usage.uploads.within(self._context.metadata, limited[0].path):
-            may_count = is_global or each.is_shared or (len(chain) > 1 and each.bucket_id == chain[1].id)
-            if may_count and each.parts.bytes and each.id != upload_id:
-                other = await self._present_path(each.bucket_id, each.path, buckets)
-                if other is not None and any(paths.is_within(other, directory.path) for directory in limited):
-                    found.append((other, each.parts.bytes))
+    async def reserved(self, path: str, chain: Sequence[Inode], upload_id: str) -> dict[str, Totals]:
+        """Return the totals of the other uploads that have parts, for each directory with a quota along a path."""
+        context, found = self._context, {}
+        for part, _ in quotas_along(chain, path):
+            directory = part[-1].path
+            found[directory] = await context.usage.uploads.total(
+                context.metadata, _received, directory, None, [upload_id]
+            )
         return found
 
     async def remove(self, principal: Principal, upload_id: str) -> None:
@@ -127,12 +156,15 @@ class UnfinishedMultipart:
             with suppress(NotFound):
                 await self.abort(upload.id)
 
-    async def remove_orphans(self) -> None:
-        """Remove the uploads whose bucket has been deleted, replaced, or moved into another directory."""
+    async def remove_orphans(self) -> bool:
+        """Remove the uploads whose bucket was deleted, replaced or moved into a directory. Return if any were."""
+        has_found = False
         async for upload in self.scan():
             if upload.path is None:
+                has_found = True
                 with suppress(NotFound):
                     await self.abort(upload.id)
+        return has_found
 
     async def abort(self, upload_id: str) -> None:
         """Remove any upload, or raise :class:`callfs.errors.NotFound`. No permissions are checked."""

@@ -12,6 +12,7 @@ from callfs.errors import Conflict, QuotaExceeded
 from callfs.fs.context import FileContext, locked
 from callfs.fs.history_allowance import allowance_exceeded, check_write
 from callfs.fs.leftovers import make_room
+from callfs.fs.upload_index import USER_QUOTA
 from callfs.fs.usage.bounds import Bound
 from callfs.fs.usage.multipart import count_uploads_once
 from callfs.fs.usage.overwrites import overwritten_bytes
@@ -119,7 +120,7 @@ async def _make_room(context: FileContext, command: Command[Any]) -> bool:
             await check_size(context, principal, command.path, chain, existing, size, checks_history=False)
     except QuotaExceeded as refusal:
         continued_id = paths.name(paths.parent(command.path)) if isinstance(command, PutPart) else ""
-        return await make_room(context, refusal, principal.user, continued_id)
+        return await make_room(context, refusal, principal, continued_id)
     return False
 
 
@@ -333,7 +334,7 @@ async def check_size(
     chain: Sequence[Inode],
     existing: Inode | None,
     size: int,
-    reserved: Sequence[tuple[str, int]] = (),
+    reserved: Mapping[str, Totals] = frozendict(),
     *,
     checks_history: bool = True,
     will_recheck: bool = False,
@@ -345,7 +346,8 @@ async def check_size(
 
     :param chain: the existing inodes along the file's path.
     :param existing: the file that would be replaced.
-    :param reserved: the paths and sizes of files that the user is about to write too. A path can be empty.
+    :param reserved: the totals of other files that are about to be written, by the holder of each quota; see
+        :func:`callfs.fs.upload_index.quota_holders`.
     :param checks_history: whether to check the user's history too. The command checks it in any case.
     :param will_recheck: whether the caller checks again if the file outgrows the result, which may then be lower.
     :param charged: the part of the file and of ``reserved`` that the user's total already includes.
@@ -359,15 +361,14 @@ async def check_size(
     are_counted = len(quotas) == len(demands)
     if will_recheck and not reserved and are_counted and await _ample_bounds(context, quotas, size):
         return _UNLOCKED_WRITES * size
-    others = _totals_of(reserved)
+    others = reserved.get(USER_QUOTA, NOTHING)
     reading = await _read(context, principal, list(quotas), size + others.bytes, completed_id)
     usage, limits = _usage(reading), []
     for demand in demands:
         if (used := used_by(demand.account, usage)) is None:
             continue
         if demand.chain:
-            start = paths.subtree_start(demand.chain[-1].path)
-            used += _totals_of([each for each in reserved if each[0].startswith(start)])
+            used += reserved.get(demand.chain[-1].path, NOTHING)
         else:
             used += others + -charged
         usage[demand.account] = used
@@ -378,11 +379,6 @@ async def check_size(
     if not checks_history:
         return limit
     return await _check_history(context, principal, reading, path, size, limit=limit, reserved=others + -charged)
-
-
-def _totals_of(reserved: Sequence[tuple[str, int]]) -> Totals:
-    """Return the totals of reserved paths and sizes. An entry without a path does not become a file."""
-    return Totals(sum(1 for path, _ in reserved if path), sum(size for _, size in reserved))
 
 
 async def check_part(

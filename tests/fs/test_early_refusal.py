@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from callfs.errors import CallFSError, QuotaExceeded
 from callfs.fs.buckets.multipart import MultipartUploads
 from callfs.fs.quotas import check_size
+from callfs.fs.upload_index import USER_QUOTA
 from callfs.fs.write.pipeline import Write
 from callfs.fs.write.publisher import Admission, Publisher
 from callfs.fs.write.spec import WriteSpec
@@ -122,7 +123,7 @@ class TestVerdicts(AllowanceCase):
         await self.discard("/dave/0", "/dave/1", "/dave/2")
         chain = await self.store.get_chain("/dave")
         assert await check_size(self.context, DAVE, "/dave/new", chain, None, 0) == 50
-        assert await check_size(self.context, DAVE, "/dave/new", chain, None, 0, [("/dave/other", 20)]) == 30
+        assert await check_size(self.context, DAVE, "/dave/new", chain, None, 0, {USER_QUOTA: Totals(1, 20)}) == 30
 
 
 class TestMultipart(AllowanceCase):

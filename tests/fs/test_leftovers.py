@@ -14,7 +14,7 @@ from callfs.metadata.accounts import USERS
 from callfs.metadata.buckets.multipart import UploadState
 from callfs.metadata.commands import SetDirectory, WriteRecords
 from callfs.metadata.short_lived import FAILED_REPLACEMENTS
-from callfs.model import Level, Preconditions, Quota
+from callfs.model import Level, Preconditions, Principal, Quota
 from callfs.telemetry.metrics import Metrics
 from tests.backends.support import make_local
 from tests.fs.test_accounts import AccountCase
@@ -84,7 +84,7 @@ class TestLeftovers(AccountCase):
         self.is_disk_low = False
         assert (await self.held(), await self.held("/share/other")) == ({"multipart", "shared"}, ALL)
         for is_left in (True, True, False):
-            assert await make_room(self.node.context, TOO_MANY, "dora") == is_left
+            assert await make_room(self.node.context, TOO_MANY, Principal("dora")) == is_left
 
     async def test_revoking_and_signing_out(self):
         for credential in (self.key, self.session):
@@ -255,7 +255,7 @@ class TestLeftovers(AccountCase):
 
     async def test_a_node_that_does_not_know_the_user_releases_nothing(self):
         await release_locks(context := self.make_filesystem(users=[ADMIN]).context)
-        assert not await make_room(context, TOO_MANY, "alice")
+        assert not await make_room(context, TOO_MANY, Principal("alice"))
         assert await self.held("/share/other") == ALL
 
     async def test_a_stored_session_ends_with_its_account_or_epoch(self):
@@ -267,7 +267,10 @@ class TestLeftovers(AccountCase):
 
     async def test_an_upload_does_not_make_way_for_another_users_quota(self):
         await self.done(self.accounts.keys.revoke(await self.key()))
-        assert [await make_room(self.node.context, TOO_MANY, user) for user in ("alice", "dora")] == [False, True]
+        assert [await make_room(self.node.context, TOO_MANY, Principal(user)) for user in ("alice", "dora")] == [
+            False,
+            True,
+        ]
 
     async def test_only_a_key_that_can_write_leaves_a_record_of_a_failed_replacement(self):
         for level, count in ((Level.APPEND, 0), (Level.WRITE, 1)):

@@ -79,4 +79,4 @@ class TestOpenUploads(EngineCase):
         first, second = [await self.elsewhere.create(ALICE, plan(10, f"/app/eve/{name}")) for name in "ab"]
         await self.refused(QuotaExceeded, self.here.create(ALICE, plan(10, "/app/eve/c")))
         await self.here.receive(ALICE, first.id, 0, body(bytes(10)))
-        assert [each.id for each in await copy.within(self.store, "/app/eve")] == [second.id]
+        assert [each.id for each in (await copy.shared(self.store)).within("/app/eve")] == [second.id]

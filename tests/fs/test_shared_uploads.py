@@ -32,7 +32,7 @@ from callfs.jobs.maintenance.fsck_repair import remove_lost_file
 from callfs.jobs.maintenance.upload_results import delete_expired_results
 from callfs.metadata.buckets.multipart import CLAIMS, MAX_PARTS, Claim, PutPart, upload_path
 from callfs.metadata.commands import WriteRecords
-from callfs.metadata.quotas import with_quota
+from callfs.metadata.quotas import Totals, with_quota
 from callfs.model import Level, Preconditions, Quota
 from callfs.storage.context import never_rewound
 from callfs.storage.display import former_path
@@ -278,7 +278,7 @@ class TestSharedUploads(EngineCase):
             await self.uploads.receive(ALICE, (await self.uploads.create(ALICE, plan(2, path))).id, 0, body(b"0"))
         *ancestors, directory = await self.store.get_chain("/a/b")
         chain = (*ancestors, with_quota(directory, Quota(bytes=100)))
-        assert await self.filesystem.buckets.unfinished.reserved("/a/b/new", chain, "") == [("/a/b/f", 1)]
+        assert await self.filesystem.buckets.unfinished.reserved("/a/b/new", chain, "") == {"/a/b": Totals(1, 1)}
 
     async def test_stopping_keeps_the_bytes(self):
         request, _ = await self.stalled(b"01")

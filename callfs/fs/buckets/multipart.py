@@ -79,7 +79,7 @@ class MultipartUploads:
         :raises callfs.errors.RateLimited: the user has too many unfinished uploads.
         """
         begin = partial(self._begin_within_limit, principal, path, state, expiry_seconds)
-        return await with_room(self._context, begin, principal.user)
+        return await with_room(self._context, begin, principal)
 
     async def _begin_within_limit(
         self, principal: Principal, path: str, state: UploadState, expiry_seconds: float

@@ -117,7 +117,7 @@ class PartPublisher(Publisher):
     async def admit_size(self, size: int) -> Admission:
         """Check that the upload exists, and that a part of this size fits within its limit and the quotas."""
         admit = partial(self._admit_size, size)
-        return await with_room(self.context, admit, self.principal.user, self.upload.id)
+        return await with_room(self.context, admit, self.principal, self.upload.id)
 
     async def _admit_size(self, size: int) -> Admission:
         context, upload = self.context, self.upload
@@ -136,7 +136,7 @@ class PartPublisher(Publisher):
                 context, replace(self.principal, quota=None), upload.path, chain, existing, total, reserved
             )
         except QuotaExceeded as error:
-            if reserved:
+            if any(each.files for each in reserved.values()):
                 error.message += "; unfinished uploads count too, see 'callfs upload list'"
             raise
         return Admission(hidden[: ITEM_DEPTH + 1], None)

@@ -57,9 +57,8 @@ async def bucket_usage(context: FileContext, principal: Principal, path: str, li
     """
     metadata, total = context.metadata, NOTHING
     chain = await metadata.get_chain(path)
-    async for upload in UnfinishedMultipart(context).scan(chain[1].id if len(chain) > 1 else ""):
-        if upload.path is None or not paths.is_within(upload.path, path):
-            continue
+    async for upload in UnfinishedMultipart(context).within(path, chain):
+        assert upload.path is not None
         if may_inspect(await access_to(metadata, principal, upload.path), upload.item, upload.path):
             total += state_of(upload.item).parts
     if len(chain) > 1 and versioning_of(chain) is None:

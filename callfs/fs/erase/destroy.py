@@ -18,7 +18,7 @@ from callfs.errors import Conflict, FileNotFound, NotFound
 from callfs.fs import namespace
 from callfs.fs.context import FileContext
 from callfs.fs.erase.survey import Survey, traces_within, unused_arrivals
-from callfs.fs.open_multipart import UnfinishedMultipart
+from callfs.fs.open_multipart import UnfinishedMultipart, upload_prefixes
 from callfs.fs.permanent_deletion import requested_purge
 from callfs.fs.uploads.plan import UploadPlan
 from callfs.metadata.buckets.multipart import is_resumable, key_of, state_of
@@ -27,7 +27,7 @@ from callfs.metadata.commands import Command, TakeApart, WriteRecords
 from callfs.metadata.history.items import UPLOADS, retained_of, upload_name
 from callfs.metadata.history.lineage import ARRIVALS
 from callfs.metadata.history.traces import Trace, trace_keys
-from callfs.metadata.records import DropRecords, key_range, truncated
+from callfs.metadata.records import DropRecords, key_range
 from callfs.model import NO_PRECONDITIONS, ROOT_INODE_ID, Inode, Principal
 
 _BATCH_SIZE = 20
@@ -40,20 +40,13 @@ async def abort_uploads(context: FileContext, path: str, user: str | None) -> No
 
     :param user: the only user whose uploads are aborted, or ``None`` for all users.
     """
-    # The parts of a concatenation and the chunks of a link are indexed without a path.
-    prefixes = [upload_name(ROOT_INODE_ID, ""), *_upload_prefixes(ROOT_INODE_ID, path[1:])]
     bucket = await context.metadata.get("/" + path.split("/")[1])
-    if bucket is not None:
-        prefixes += [f"{bucket.id}/"] if bucket.path == path else _upload_prefixes(bucket.id, key_of(path))
-    for prefix in prefixes:
+    # The parts of a concatenation and the chunks of a link are indexed without a path.
+    for prefix in (upload_name(ROOT_INODE_ID, ""), *upload_prefixes(path, bucket)):
         async for record in UPLOADS.read_all(context.metadata, prefix):
             if user in (None, record.value.owner) and paths.is_within(_target(record.value, bucket), path):
                 with suppress(NotFound):  # it has just ended
                     await UnfinishedMultipart(context).abort(paths.name(record.value.path))
-
-
-def _upload_prefixes(bucket_id: str, key: str) -> list[str]:
-    return [upload_name(bucket_id, key), f"{bucket_id}/{truncated(key + '/')}"]
 
 
 def _target(upload: Inode, bucket: Inode | None) -> str:

@@ -36,12 +36,14 @@ from callfs.fs.handles.upload import Upload
 from callfs.fs.handles.write import HandlePublisher, Stream, despite_outage, store_staged
 from callfs.fs.leftovers import with_room
 from callfs.fs.quotas import check_size
+from callfs.fs.upload_index import quota_holders
 from callfs.fs.write.pipeline import Write
 from callfs.fs.write.publisher import Publisher
 from callfs.fs.write.spec import CHECKSUMS_HEADER, WriteSpec
 from callfs.metadata import user_attributes
 from callfs.metadata.commands import AttributeChanges, Written
 from callfs.metadata.decisions.tree.deliveries import stamp_of
+from callfs.metadata.quotas import Totals
 from callfs.metadata.system_attributes import RENAMED_FROM
 from callfs.model import FILE_MODE, Inode, Preconditions
 from callfs.permissions import OTHERS_MAY_READ
@@ -429,8 +431,13 @@ class File:
             for each in self._state.files_of_user()
             if each.is_dirty and each is not self
         ]
-        check = partial(check_size, context, principal, self.path, chain, existing, size, others)
-        return await with_room(context, check, principal.user)
+        reserved = {}
+        for holder in quota_holders(principal, chain, self.path):
+            start = paths.subtree_start(holder or paths.ROOT)
+            sizes = [growth for path, growth in others if path.startswith(start)]
+            reserved[holder] = Totals(len(sizes), sum(sizes))
+        check = partial(check_size, context, principal, self.path, chain, existing, size, reserved)
+        return await with_room(context, check, principal)
 
     def _spec(self) -> WriteSpec:
         edited = self.inode if self._is_edit else None

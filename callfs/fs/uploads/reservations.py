@@ -1,19 +1,22 @@
 """Checks resumable uploads against quotas, together with their user's other unfinished uploads on this node."""
 
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager, nullcontext, suppress
+from typing import NamedTuple
 
+from callfs import paths
 from callfs.backends.interfaces import IPartialUpload
 from callfs.errors import MetadataUnavailable, PayloadTooLarge, QuotaExceeded
 from callfs.fs.context import FileContext, locked
 from callfs.fs.quotas import check_size
-from callfs.fs.upload_index import quota_scope
+from callfs.fs.upload_index import USER_QUOTA, UploadIndex, quota_holders
+from callfs.fs.upload_limits import Uploader
 from callfs.fs.uploads.errors import with_unfinished_uploads
 from callfs.fs.uploads.intake import Source, append_body
 from callfs.fs.uploads.plan import UploadPlan
 from callfs.fs.write.spec import ExpectedDigest
 from callfs.locks.interfaces import QUOTA_PREFIX
-from callfs.metadata.quotas import quotas_along, user_account
+from callfs.metadata.quotas import NOTHING, Totals, quotas_along, user_account
 from callfs.model import Principal
 from callfs.runtime.requesters import Requester
 
@@ -38,12 +41,31 @@ async def reservation_lock(
         yield
 
 
+class LocalSummary(NamedTuple):
+    """An unfinished upload on this node, as its index knows it; see :class:`callfs.fs.upload_index.Indexed`."""
+
+    id: str
+    uploader: Uploader
+    place: str
+    last_key_id: str | None
+    is_part: bool
+    claimed_bytes: int
+
+
+def _file_claim(upload: LocalSummary) -> Totals:
+    return NOTHING if upload.is_part else Totals(1, upload.claimed_bytes)
+
+
+def _part_claim(upload: LocalSummary) -> Totals:
+    return Totals(0, upload.claimed_bytes) if upload.is_part else NOTHING
+
+
 class Reservation:
     """
     One upload's claim on the quotas.
 
-    :param others: returns the plan and the received or arriving bytes of each other unfinished upload on this node
-        that may be in a directory.
+    :param uploads: returns the present state of the unfinished uploads on this node.
+    :param ignored_ids: the uploads that do not count, which include this one.
     """
 
     def __init__(
@@ -51,21 +73,21 @@ class Reservation:
         context: FileContext,
         principal: Principal,
         plan: UploadPlan,
-        others: Callable[[str], Iterable[tuple[UploadPlan, int]]],
+        uploads: Callable[[], UploadIndex[LocalSummary]],
+        ignored_ids: Collection[str],
     ) -> None:
         self._context = context
         self._principal = principal
         self._plan = plan
-        self._others = others
+        self._uploads = uploads
+        self._ignored_ids = ignored_ids
 
-    def _reserved(self, scope: str) -> list[tuple[str, int]]:
-        plan = self._plan
-        # A concatenation replaces its parts.
-        return [
-            (other.path, other.claimed_bytes(received))
-            for other, received in self._others(scope)
-            if other.user == plan.user and not (plan.is_final and other.is_part)
-        ]
+    def _reserved(self, holders: Collection[str]) -> dict[str, Totals]:
+        uploads, account, ignored = self._uploads(), user_account(self._plan.user), self._ignored_ids
+        reserved = {each: uploads.total(_file_claim, each or paths.ROOT, account, ignored) for each in holders}
+        if USER_QUOTA in reserved and not self._plan.is_final:  # a concatenation replaces its parts
+            reserved[USER_QUOTA] += uploads.total(_part_claim, paths.ROOT, account, ignored)
+        return reserved
 
     async def check(self, size: int) -> int | None:
         """Check that the upload may have this size. See :func:`callfs.fs.quotas.check_size`."""
@@ -75,14 +97,14 @@ class Reservation:
             chain = await context.metadata.get_chain(path) if path else ()
         except MetadataUnavailable:
             return None  # uploads continue during an outage, and the command that publishes them checks again
-        if (scope := quota_scope(principal, chain, path)) is None:
+        if not (holders := quota_holders(principal, chain, path)):
             return None
-        reserved = self._reserved(scope)
+        reserved = self._reserved(holders)
         existing = chain[-1] if chain and chain[-1].path == path else None
         try:
             return await check_size(context, principal, path, chain, existing, size, reserved)
         except QuotaExceeded as error:
-            if not reserved:
+            if all(each == NOTHING for each in reserved.values()):
                 raise
             raise with_unfinished_uploads(error) from None
 

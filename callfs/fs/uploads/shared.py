@@ -33,7 +33,7 @@ from callfs.fs.context import FileContext
 from callfs.fs.leftovers import make_room, with_room
 from callfs.fs.open_multipart import UnfinishedMultipart
 from callfs.fs.quotas import check_size
-from callfs.fs.upload_index import quota_scope
+from callfs.fs.upload_index import USER_QUOTA, quota_holders, quota_scope
 from callfs.fs.uploads.appending import Append
 from callfs.fs.uploads.claims import claimed
 from callfs.fs.uploads.errors import (
@@ -49,6 +49,7 @@ from callfs.fs.uploads.publish import account_of, admit_upload, check_still_stor
 from callfs.fs.uploads.reservations import reservation_lock
 from callfs.fs.uploads.superseded import superseded_ids
 from callfs.fs.uploads.takeover_lock import TakeoverLock
+from callfs.fs.usage.open_uploads import UploadSummary
 from callfs.fs.write.pipeline import Write
 from callfs.fs.write.spec import ExpectedDigest, Source, readers_outcome
 from callfs.metadata.buckets.multipart import (
@@ -62,7 +63,7 @@ from callfs.metadata.buckets.multipart import (
     upload_path,
 )
 from callfs.metadata.history.items import UPLOADS, retained_of
-from callfs.metadata.quotas import Totals
+from callfs.metadata.quotas import NOTHING, Totals, user_account
 from callfs.model import ROOT_INODE_ID, BlobRef, Inode, LocalPlacement, Principal
 from callfs.runtime.deferreds import Mutex
 from callfs.runtime.requesters import outliving
@@ -115,9 +116,11 @@ class SharedUploads:
 
     async def unfinished(self, principal: Principal, of_everyone: bool = False) -> list[Progress]:
         """Return the principal's uploads, oldest first. For an administrator, ``of_everyone`` adds all others."""
-        found, account = await self._all(), await account_of(self._context, principal)
         if of_everyone and principal.is_admin:
-            return found
+            return await self._all()
+        context, account = self._context, await account_of(self._context, principal)
+        items = await context.usage.uploads.sent_by(context.metadata, principal, is_shared=True)
+        found = sorted((_progress_of(_upload_of(each)) for each in items), key=lambda each: each.id)
         return [each for each in found if each.plan.is_open_to(principal, account)]
 
     async def create(self, principal: Principal, plan: UploadPlan) -> Progress:
@@ -136,7 +139,7 @@ class SharedUploads:
         plan = await admit_upload(self._context, principal, plan)
         check = partial(self._check_quotas, principal, plan, 0 if plan.deferred else plan.length)
         # The parts of a concatenation may be from an earlier credential.
-        await (check() if plan.is_final else with_room(self._context, check, principal.user, is_new_shared=True))
+        await (check() if plan.is_final else with_room(self._context, check, principal, is_new_shared=True))
         return plan
 
     async def peek(self, principal: Principal, upload_id: str) -> Progress:
@@ -254,20 +257,15 @@ class SharedUploads:
         """Check that further bytes fit even if the user's own uploads reach their declared lengths."""
         context = self._context
         chain = await context.metadata.get_chain(plan.path) if plan.path else ()
-        if (scope := quota_scope(principal, chain, plan.path)) is None:
+        if not (holders := quota_holders(principal, chain, plan.path)):
             return
         existing = chain[-1] if chain and chain[-1].path == plan.path else None
-        others = [
-            each
-            for each in await context.usage.uploads.within(context.metadata, scope)
-            if each.is_shared and each.uploader.user == plan.user and not each.is_final
-        ]
-        reserved = [
-            ("" if each.path == paths.ROOT else each.path, each.claimed_bytes)
-            for each in others
-            if each.id not in ignored_ids
-        ]
-        charged = Totals(sum(each.parts.bytes > 0 for each in others), sum(each.parts.bytes for each in others))
+        uploads, account = await context.usage.uploads.shared(context.metadata), user_account(plan.user)
+        reserved = {each: uploads.total(_file_claim, each or paths.ROOT, account, ignored_ids) for each in holders}
+        charged = NOTHING
+        if USER_QUOTA in reserved:
+            reserved[USER_QUOTA] += uploads.total(_part_claim, paths.ROOT, account, ignored_ids)
+            charged = uploads.total(_charge, paths.ROOT, account)
         try:
             await check_size(
                 context,
@@ -281,7 +279,7 @@ class SharedUploads:
                 charged=charged,
             )
         except QuotaExceeded as error:
-            if not reserved:
+            if all(each == NOTHING for each in reserved.values()):
                 raise
             raise with_unfinished_uploads(error) from None
 
@@ -298,17 +296,16 @@ class SharedUploads:
                 await check(superseded)
             except QuotaExceeded:
                 return False  # the refusal names only one of the quotas
-            return await make_room(self._context, refusal, new.user, is_new_shared=True, superseded=superseded)
+            return await make_room(self._context, refusal, principal, is_new_shared=True, superseded=superseded)
         return False
 
     async def _superseded_by(self, principal: Principal, new: UploadPlan) -> set[str]:
         context, plans = self._context, {}
         chain = await context.metadata.get_chain(new.path) if new.path else ()
-        scope = quota_scope(principal, chain, new.path) or paths.ROOT
-        for each in sorted(await context.usage.uploads.within(context.metadata, scope), key=lambda each: each.id):
-            is_of_sender = each.uploader.user == new.user and new.sub in (None, each.uploader.sub)
+        uploads = await context.usage.uploads.shared(context.metadata)
+        for each in sorted(uploads.sent_by(principal, quota_scope(principal, chain, new.path))):
             is_idle = (lock := self._requests.get(each.id)) is None or lock.is_free
-            if each.is_shared and is_of_sender and is_idle and not each.is_final:
+            if is_idle and not each.is_final:
                 item = await context.metadata.get(upload_path(each.id))
                 if item is not None and not (progress := _progress_of(_upload_of(item))).awaits_publication:
                     plans[each.id] = progress.plan
@@ -338,7 +335,7 @@ class SharedUploads:
             if plan.is_through_link:  # its length is not reserved
                 size = plan.length - offset if body.declared_length is None else body.declared_length
                 check = partial(self._check_quotas, principal, plan, size)
-                await with_room(context, check, principal.user, upload.id, is_new_shared=True)
+                await with_room(context, check, principal, upload.id, is_new_shared=True)
             expiry_seconds = plan.expiry_seconds(self._expiry_seconds)
             append = Append(context, principal, upload, plan.length, body, checksum, expiry_seconds)
             self._appends.add(append)
@@ -464,6 +461,21 @@ class SharedUploads:
                 async with aclosing(read_parts(self._context, stored[part.id])) as chunks:
                     async for chunk in chunks:
                         yield chunk
+
+
+def _file_claim(upload: UploadSummary) -> Totals:
+    """Return what an upload reserves for its file. A concatenation is covered by its parts."""
+    return NOTHING if upload.is_final or upload.path == paths.ROOT else Totals(1, upload.claimed_bytes)
+
+
+def _part_claim(upload: UploadSummary) -> Totals:
+    """Return what a partial upload reserves. It counts only against its user's quota."""
+    return Totals(0, upload.claimed_bytes) if upload.path == paths.ROOT else NOTHING
+
+
+def _charge(upload: UploadSummary) -> Totals:
+    """Return the part of an upload's claim that its user's total already includes."""
+    return NOTHING if upload.is_final else Totals(int(upload.parts.bytes > 0), upload.parts.bytes)
 
 
 def _upload_of(item: Inode) -> MultipartUpload:

@@ -6,7 +6,7 @@ request that delivers the last byte therefore also applies the publishing comman
 unknown, the next request for the upload's offset resolves it. An upload that is rejected at that point is deleted.
 """
 
-from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 
 import msgspec
@@ -55,7 +55,7 @@ from callfs.fs.uploads.publish import (
     publish_staged,
     to_local_blob,
 )
-from callfs.fs.uploads.reservations import Reservation, reservation_lock
+from callfs.fs.uploads.reservations import LocalSummary, Reservation, reservation_lock
 from callfs.fs.uploads.superseded import superseded_ids
 from callfs.fs.uploads.takeover_lock import TakeoverLock
 from callfs.fs.write.spec import ExpectedDigest
@@ -104,6 +104,14 @@ class _Upload:
         self.claimed_size = size
 
     @property
+    def summary(self) -> LocalSummary:
+        """Its present entry for the index."""
+        plan = self.plan
+        claimed_bytes = plan.claimed_bytes(max(self.content.size, self.claimed_size))
+        uploader = Uploader(plan.user, plan.sub)
+        return LocalSummary(self.content.id, uploader, plan.target, plan.last_key_id, plan.is_part, claimed_bytes)
+
+    @property
     def is_complete(self) -> bool:
         """Whether all bytes have been received."""
         return not self.plan.deferred and self.content.size >= self.plan.length
@@ -128,9 +136,10 @@ class UnfinishedUploads:
         self._expiry_seconds = expiry_seconds
         self._expiry = microseconds(expiry_seconds)
         self._open: dict[str, _Upload] = {}
-        self._index = UploadIndex()
+        self._index = UploadIndex[LocalSummary]()
+        self._growing: set[_Upload] = set()  # only these can claim more or less than the index says
         self._unreadable: dict[str, IPartialUpload] = {}
-        self._counts = UploadCounts()
+        self._being_created = UploadCounts()
         self._expiry_job = PeriodicJob(
             "uploads",
             self._remove_expired,
@@ -209,7 +218,7 @@ class UnfinishedUploads:
         :raises callfs.errors.ResourceLocked: one of them is being published.
         :raises callfs.errors.KeyUnavailable: the plan of an upload cannot be decrypted.
         """
-        candidates = [self._open[each] for each in self._index.with_tag(tag)]
+        candidates = [self._open[each.id] for each in self._index.with_tag(tag)]
         for upload in [each for each in candidates if matches(each.plan)]:
             await self._terminate(upload)
         for content in list(self._unreadable.values()):
@@ -218,29 +227,50 @@ class UnfinishedUploads:
             if content.id in self._open and matches(self._open[content.id].plan):
                 await self._terminate(self._open[content.id])
 
-    def _within(self, directory: str) -> list[tuple[str, _Upload]]:
-        """Return the uploads that may be in a directory, with their IDs."""
-        return [(each, self._open[each]) for each in self._index.within(directory)]
+    def _current_index(self) -> UploadIndex[LocalSummary]:
+        """Return the index, after updating the claims that follow the received bytes."""
+        for upload in list(self._growing):
+            # The last sync of a request can outlast it.
+            if upload.lock.is_free and upload.content.size == upload.content.written_bytes:
+                self._growing.remove(upload)
+            self._reindex(upload)
+        return self._index
 
-    async def _make_room(self, refusal: QuotaExceeded | RateLimited, user: str) -> bool:
+    def _reindex(self, upload: _Upload) -> None:
+        if upload.content.id in self._open:
+            self._index.put(upload.summary)
+
+    def _oldest_first(self, found: Iterable[LocalSummary]) -> dict[str, _Upload]:
+        ids = sorted((each.id for each in found), key=lambda each: with_key_number(each, 0))
+        return {each: self._open[each] for each in ids if each in self._open}
+
+    async def _make_room(self, refusal: QuotaExceeded | RateLimited, principal: Principal) -> bool:
         """Delete a user's abandoned uploads that cause a refusal, and return whether there were any."""
+        index, endings = self._index, Endings(self.context)
+        if isinstance(refusal, RateLimited):
+            suspects = index.of(Uploader.of(principal))
+        else:
+            suspects = await index.maybe_abandoned(
+                refusing_directory(refusal), principal.user, endings.is_abandoned
+            )
         claims = {}
-        for upload_id, upload in self._within(refusing_directory(refusal)):
-            if (plan := upload.plan).user == user:
-                size = plan.claimed_bytes(upload.content.size)
-                claims[upload_id] = Claim(upload_id, plan.path, size, plan.last_key_id)
+        for upload_id, upload in self._oldest_first(suspects).items():
+            size = upload.plan.claimed_bytes(upload.content.size)
+            claims[upload_id] = Claim(upload_id, upload.plan.path, size, upload.plan.last_key_id)
         for upload_id in (found := await in_the_way(self.context, refusal, claims.values())):
             await self._remove_unless_resumed(upload_id, claims[upload_id].last_key_id)
-        return bool(found) or (isinstance(refusal, QuotaExceeded) and await make_room(self.context, refusal, user))
+        return bool(found) or (
+            isinstance(refusal, QuotaExceeded) and await make_room(self.context, refusal, principal)
+        )
 
     async def _remove_superseded(self, refusal: QuotaExceeded, principal: Principal, new: UploadPlan) -> bool:
         """Delete the superseded uploads that keep a new one from fitting, and return whether there were any."""
         chain = await self.context.metadata.get_chain(new.path) if new.path else ()
-        sharing = self._within(quota_scope(principal, chain, new.path) or paths.ROOT)
+        sharing = self._index.sent_by(principal, quota_scope(principal, chain, new.path))
         idle = {
             upload_id: upload
-            for upload_id, upload in sorted(sharing, key=lambda item: with_key_number(item[0], 0))
-            if upload.plan.user == new.user and upload.lock.is_free and not upload.is_publishing
+            for upload_id, upload in self._oldest_first(sharing).items()
+            if upload.lock.is_free and not upload.is_publishing
         }
         plans = {upload_id: upload.plan for upload_id, upload in idle.items()}
         superseded = await superseded_ids(self.context, principal, new, plans)
@@ -288,7 +318,8 @@ class UnfinishedUploads:
         if of_everyone and not principal.is_admin:
             raise PermissionDenied("only administrators can list the uploads of all users")
         account = await account_of(self.context, principal)
-        uploads = sorted(self._open.values(), key=lambda upload: with_key_number(upload.content.id, 0))
+        found = self._index.within(paths.ROOT) if of_everyone else self._index.sent_by(principal)
+        uploads = self._oldest_first(found).values()
         return [self._progress(each) for each in uploads if of_everyone or each.plan.is_open_to(principal, account)]
 
     async def create(self, principal: Principal, plan: UploadPlan) -> Progress:
@@ -310,7 +341,7 @@ class UnfinishedUploads:
             # The parts of a concatenation may be from an earlier credential.
             if plan.is_final:
                 raise
-            has_room = await self._make_room(refusal, principal.user)
+            has_room = await self._make_room(refusal, principal)
             if not has_room and isinstance(refusal, QuotaExceeded):
                 has_room = await self._remove_superseded(refusal, principal, plan)
             if not has_room:
@@ -333,8 +364,8 @@ class UnfinishedUploads:
         async with reservation_lock(context, principal, plan.path, requester):
             await self._reservation(principal, plan).check(0 if plan.deferred else plan.length)
             upload_id = await context.new_blob_id(LocalPlacement(context.settings.instance_id))
-            with self._counts.including(uploader) as count:
-                if count > (limit := uploader.limit(MAX_OPEN_UPLOADS)):
+            with self._being_created.including(uploader) as starting:
+                if starting + self._index.count(uploader) > (limit := uploader.limit(MAX_OPEN_UPLOADS)):
                     raise RateLimited(
                         f"you have {limit} unfinished uploads on this node; finish or delete some first", 60
                     )
@@ -404,10 +435,12 @@ class UnfinishedUploads:
                 raise offset_mismatch(stored_bytes)
             if length is not None and (plan := with_length(upload.plan, length, stored_bytes)) != upload.plan:
                 async with reservation_lock(self.context, principal, plan.path):
-                    await self._reservation(principal, upload.plan).check(length)
+                    await self._reservation(principal, upload.plan, [upload_id]).check(length)
                     await upload.change_plan(plan)
+                    self._reindex(upload)
             if principal.key_id != upload.plan.last_key_id:
                 await upload.change_plan(msgspec.structs.replace(upload.plan, continued_by=principal.key_id or ""))
+                self._reindex(upload)
             remaining = upload.plan.length - stored_bytes
             if body.declared_length is not None and body.declared_length > remaining:
                 raise length_exceeded(remaining)
@@ -415,7 +448,8 @@ class UnfinishedUploads:
             may_wait = not is_relayed and size > SMALL_BYTES
             with await self.context.memory.reserve(current_client(principal), "upload", may_wait=may_wait):
                 if upload.plan.deferred or upload.plan.is_through_link:
-                    reservation = self._reservation(principal, upload.plan)
+                    self._growing.add(upload)
+                    reservation = self._reservation(principal, upload.plan, [upload_id])
                     await reservation.append(upload.content, body, checksum, upload.claim)
                 else:
                     await append_body(upload.content, remaining, body, checksum)
@@ -458,12 +492,7 @@ class UnfinishedUploads:
     def _reservation(
         self, principal: Principal, plan: UploadPlan, ignored_ids: Collection[str] = ()
     ) -> Reservation:
-        def others(directory: str) -> Iterator[tuple[UploadPlan, int]]:
-            for upload_id, each in self._within(directory):
-                if each.plan is not plan and upload_id not in ignored_ids:
-                    yield each.plan, max(each.content.size, each.claimed_size)
-
-        return Reservation(self.context, principal, plan, others)
+        return Reservation(self.context, principal, plan, self._current_index, ignored_ids)
 
     async def _terminate(self, upload: _Upload) -> None:
         async def end() -> None:
@@ -569,8 +598,7 @@ class UnfinishedUploads:
 
     def _add(self, content: IPartialUpload, plan: UploadPlan) -> _Upload:
         upload = self._open[content.id] = _Upload(content, plan, TakeoverLock(self.context.clock))
-        self._counts.add(Uploader(plan.user, plan.sub))
-        self._index.add(content.id, plan.target)
+        self._reindex(upload)
         self.context.metrics.unfinished_uploads(len(self._open))
         return upload
 
@@ -580,9 +608,9 @@ class UnfinishedUploads:
 
     def _unregister(self, upload: _Upload) -> None:
         _cancel_idle_timer(upload)
-        if self._open.pop(upload.content.id, None) is not None:
-            self._counts.add(Uploader(upload.plan.user, upload.plan.sub), -1)
-            self._index.remove(upload.content.id, upload.plan.target)
+        self._open.pop(upload.content.id, None)
+        self._index.discard(upload.content.id)
+        self._growing.discard(upload)
         self.context.metrics.unfinished_uploads(len(self._open))
 
     def _expires_at(self, upload: _Upload) -> int:

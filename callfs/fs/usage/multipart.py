@@ -4,13 +4,12 @@ Counts each unfinished multipart upload as one file of its user.
 The stored totals count every part as a file, so they are corrected when they are read.
 """
 
-from collections import Counter
-
-from callfs.fs.usage.open_uploads import OpenUploads
+from callfs import paths
+from callfs.fs.usage.open_uploads import OpenUploads, UploadSummary
 from callfs.fs.usage.reader import Reading
 from callfs.fs.usage.records import Area
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.metadata.quotas import Totals, user_account
+from callfs.metadata.quotas import Totals
 
 
 async def count_uploads_once(
@@ -23,16 +22,17 @@ async def count_uploads_once(
     """
     if all(each.firm.files < 2 for each in reading.users.values()):
         return reading
-    further_parts = Counter[str]()
-    for upload in await uploads.all(metadata):
-        account = user_account(upload.uploader.user)
-        if account in reading.users and upload.id != completed_id:
-            further_parts[account] += max(0, upload.parts.files - 1)
+    indexes = await uploads.indexes_of(metadata, paths.ROOT)
     totals, users = dict(reading.totals), dict(reading.users)
-    for account, count in further_parts.items():
+    for account in reading.users:
+        count = sum(index.total(_further_parts, place, account, [completed_id]).files for index, place in indexes)
         # Parts may have been added since the totals were read.
         correction = Totals(-min(count, users[account].firm.files), 0)
         users[account] = users[account].plus(Area.FIRM, correction)
         if account in totals:
             totals[account] += correction
     return Reading(totals, users, reading.accuracy)
+
+
+def _further_parts(upload: UploadSummary) -> Totals:
+    return Totals(max(0, upload.parts.files - 1), 0)

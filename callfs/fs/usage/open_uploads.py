@@ -5,7 +5,7 @@ The stored index is ordered by bucket, so a question about a user would read all
 copy follows the change feed instead, and rereads only the uploads that have changed. A short index is read again.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -14,13 +14,13 @@ from callfs import paths
 from callfs.errors import CursorExpired
 from callfs.fs.feed_entries import Cursor, cursor_of, latest_cursor, read_after
 from callfs.fs.upload_index import UploadIndex
-from callfs.fs.upload_limits import UploadCounts, Uploader
-from callfs.metadata.buckets.multipart import state_of, upload_path
+from callfs.fs.upload_limits import Uploader
+from callfs.metadata.buckets.multipart import key_of, state_of, upload_path
 from callfs.metadata.feed import Change, ChangeKind
 from callfs.metadata.history.items import FIRM_PATH, UPLOADS, Kind, retained_of
 from callfs.metadata.interfaces import IMetadataStore
-from callfs.metadata.quotas import Totals
-from callfs.model import ROOT_INODE_ID, Inode
+from callfs.metadata.quotas import NOTHING, Totals
+from callfs.model import ROOT_INODE_ID, Inode, Principal
 from callfs.runtime.deferreds import Mutex
 
 SHORT_INDEX = 16
@@ -79,6 +79,11 @@ class UploadSummary(NamedTuple):
         return self.bucket_id == ROOT_INODE_ID
 
     @property
+    def place(self) -> str:
+        """Its path in an index. That of an S3 upload starts with the bucket's ID, since a bucket can be renamed."""
+        return self.path if self.is_shared else f"/{self.bucket_id}/{key_of(self.path)}"
+
+    @property
     def claimed_bytes(self) -> int:
         """What a shared upload takes from its user's quota. A link's visitor cannot claim more than was sent."""
         is_through_link = self.path == paths.ROOT and self.uploader.sub is not None
@@ -89,10 +94,8 @@ class OpenUploads:
     """The unfinished uploads in the store. Each query reflects every change that was acknowledged before it."""
 
     def __init__(self) -> None:
-        self._by_id: dict[str, UploadSummary] = {}
-        self._counts = UploadCounts()
-        self._shared = UploadIndex()
-        self._in_buckets: set[str] = set()  # these have no lasting path, because a bucket can be renamed
+        self._shared = UploadIndex[UploadSummary]()
+        self._in_buckets = UploadIndex[UploadSummary]()
         # The copy has all changes up to this cursor, and maybe later ones. It is None if the feed is not followed.
         self._cursor: Cursor | None = None
         self._lock = Mutex()
@@ -102,19 +105,62 @@ class OpenUploads:
     async def count(self, metadata: IMetadataStore, uploader: Uploader) -> int:
         """Return the number of a party's uploads."""
         await self._refresh(metadata)
-        return self._counts.of(uploader)
+        return self._shared.count(uploader) + self._in_buckets.count(uploader)
+
+    async def of(self, metadata: IMetadataStore, uploader: Uploader) -> list[UploadSummary]:
+        """Return a party's uploads."""
+        await self._refresh(metadata)
+        return [*self._shared.of(uploader), *self._in_buckets.of(uploader)]
 
     async def all(self, metadata: IMetadataStore) -> list[UploadSummary]:
         """Return the uploads of all users."""
         await self._refresh(metadata)
-        return list(self._by_id.values())
+        return [*self._shared.within(paths.ROOT), *self._in_buckets.within(paths.ROOT)]
 
-    async def within(self, metadata: IMetadataStore, directory: str) -> list[UploadSummary]:
-        """Return the uploads that may be in a directory. They include all those of S3 clients."""
-        if directory == paths.ROOT:
-            return await self.all(metadata)
+    async def shared(self, metadata: IMetadataStore) -> UploadIndex[UploadSummary]:
+        """Return the shared uploads, for reading. They are current until the caller's next ``await``."""
         await self._refresh(metadata)
-        return [self._by_id[each] for each in sorted((*self._shared.within(directory), *self._in_buckets))]
+        return self._shared
+
+    async def sent_by(self, metadata: IMetadataStore, principal: Principal, is_shared: bool) -> list[Inode]:
+        """Read the directories of the shared or S3 uploads that may be a principal's."""
+        await self._refresh(metadata)
+        uploads = (self._shared if is_shared else self._in_buckets).sent_by(principal)
+        if len(uploads) * _RECORDS_PER_LOOKUP > self._size:
+            ids = {each.id for each in uploads}
+            records = UPLOADS.read_all(metadata, ROOT_INODE_ID if is_shared else "")
+            return [each.value async for each in records if paths.name(each.value.path) in ids]
+        return [item for each in uploads if (item := await metadata.get(upload_path(each.id))) is not None]
+
+    async def indexes_of(
+        self, metadata: IMetadataStore, directory: str
+    ) -> Sequence[tuple[UploadIndex[UploadSummary], str]]:
+        """Return the indexes that can have uploads in a directory, each with the directory's place in it."""
+        await self._refresh(metadata)
+        found = [(self._shared, directory)]
+        if directory == paths.ROOT:
+            found.append((self._in_buckets, directory))
+        elif self._in_buckets:
+            name, slash, key = directory[1:].partition("/")
+            if (bucket := await metadata.get(f"/{name}")) is not None:
+                found.append((self._in_buckets, f"/{bucket.id}{slash}{key}"))
+        return found
+
+    async def total(
+        self,
+        metadata: IMetadataStore,
+        measure: Callable[[UploadSummary], Totals],
+        directory: str,
+        account: str | None,
+        without: Collection[str],
+    ) -> Totals:
+        """Add up shared and S3 uploads; see :meth:`UploadIndex.total`."""
+        indexes = await self.indexes_of(metadata, directory)
+        return sum((index.total(measure, place, account, without) for index, place in indexes), NOTHING)
+
+    @property
+    def _size(self) -> int:
+        return len(self._shared) + len(self._in_buckets)
 
     async def _refresh(self, metadata: IMetadataStore) -> None:
         arrival = self._rounds
@@ -127,16 +173,16 @@ class OpenUploads:
             self._finished_round = self._rounds
 
     async def _reload(self, metadata: IMetadataStore) -> None:
-        cursor = await latest_cursor(metadata) if len(self._by_id) > SHORT_INDEX else None
+        cursor = await latest_cursor(metadata) if self._size > SHORT_INDEX else None
         found = [UploadSummary.of(record.value) async for record in UPLOADS.read_all(metadata)]
-        self._by_id, self._counts, self._shared, self._in_buckets = {}, UploadCounts(), UploadIndex(), set()
+        self._shared, self._in_buckets = UploadIndex(), UploadIndex()
         for each in found:
             self._add(each)
         self._cursor = cursor
 
     async def _follow(self, metadata: IMetadataStore, cursor: Cursor) -> bool:
         """Apply the changes after a cursor. Return false if a reload is necessary or cheaper."""
-        if (size := len(self._by_id)) <= SHORT_INDEX:
+        if (size := self._size) <= SHORT_INDEX:
             return False
         try:
             entries = await read_after(metadata, cursor, size)
@@ -160,23 +206,16 @@ class OpenUploads:
             state = change.before or change.after
             if state is not None and state.path.startswith(start):
                 item_id = state.path.removeprefix(start).partition("/")[0]
-                if item_id in self._by_id or (change.kind is ChangeKind.CREATE and change.is_directory):
+                is_known = self._shared.get(item_id) or self._in_buckets.get(item_id)
+                if is_known or (change.kind is ChangeKind.CREATE and change.is_directory):
                     found.add(item_id)
         return found
 
     def _replace(self, upload_id: str, item: Inode | None) -> None:
-        if (old := self._by_id.pop(upload_id, None)) is not None:
-            self._counts.add(old.uploader, -1)
-            self._in_buckets.discard(old.id)
-            if old.is_shared:
-                self._shared.remove(old.id, old.path)
+        self._shared.discard(upload_id)
+        self._in_buckets.discard(upload_id)
         if item is not None and retained_of(item).kind is Kind.UPLOAD:
             self._add(UploadSummary.of(item))
 
     def _add(self, upload: UploadSummary) -> None:
-        self._by_id[upload.id] = upload
-        self._counts.add(upload.uploader)
-        if upload.is_shared:
-            self._shared.add(upload.id, upload.path)
-        else:
-            self._in_buckets.add(upload.id)
+        (self._shared if upload.is_shared else self._in_buckets).put(upload)

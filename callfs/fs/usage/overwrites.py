@@ -6,6 +6,7 @@ An upload is never credited with more than its parts, so the user's files still 
 
 from collections import Counter
 
+from callfs import paths
 from callfs.fs.usage.open_uploads import OpenUploads
 from callfs.metadata.decisions.tree.quotas import write_demands
 from callfs.metadata.interfaces import IMetadataStore
@@ -28,8 +29,8 @@ async def overwritten_bytes(
     :param arriving: the size of a part that is about to be added, by the path of its upload.
     """
     uploaded, total = Counter(arriving), 0
-    for upload in await uploads.all(metadata):
-        if upload.is_shared and upload.uploader.user == principal.user and upload.id != completed_id:
+    for upload in (await uploads.shared(metadata)).within(paths.ROOT, principal.user):
+        if upload.id != completed_id:
             uploaded[upload.path] += upload.parts.bytes
     for path, size in (+uploaded).items():
         chain = await metadata.get_chain(path)

@@ -170,7 +170,7 @@ class Publisher:
         """See :func:`callfs.fs.quotas.check_size`."""
         context, principal = self.context, self.principal
         check = partial(check_size, context, principal, self.path, chain, existing, size, will_recheck=True)
-        return with_room(context, check, principal.user)
+        return with_room(context, check, principal)
 
     def _confine(self, chain: Sequence[Inode]) -> None:
         """
