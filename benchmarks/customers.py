@@ -31,6 +31,7 @@ from tests.support.waiting import eventually
 _TOP = "/customers"
 _FEW = 1000
 _QUOTA = {"bytes": 500_000_000, "files": 1000}
+_TOTAL_QUOTA = {"bytes": 10**15}
 _SETTINGS = {
     "auth": {"key_secret": KEY_SECRET},
     "backend": {"inline_max_size": "4KiB"},
@@ -92,7 +93,7 @@ class _Application:
         node.start()
         self._key = signing_key(node.client(OWNER), path=_TOP)
         with Client(node.origin, node.keys["carol"]) as admin:
-            admin.set_policy(_TOP, history=_HISTORY)
+            admin.set_policy(_TOP, history=_HISTORY, quota=_TOTAL_QUOTA)
             if has_child_quota:
                 admin.set_policy(_TOP, child_quota=_QUOTA)
             for path in () if has_child_quota else self._directories:
