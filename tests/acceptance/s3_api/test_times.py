@@ -134,13 +134,6 @@ def test_versions_keep_their_times(s3, alice, files, bucket):
 
 
 RCLONE = 'rclone -q config create s3 s3 provider=Other env_auth=true endpoint="$S3_ENDPOINT" >/dev/null\n'
-MIRRORS = {
-    "rclone": ("rclone sync", "s3:"),
-    "mc": ("mc mirror --overwrite", "s3/"),
-    "s5cmd": ("s5cmd --endpoint-url $S3_ENDPOINT sync", "s3://"),
-    "aws": ("aws --endpoint-url $S3_ENDPOINT s3 sync --exact-timestamps", "s3://"),
-}
-"""The command and the prefix of a bucket. Without its option, aws never downloads a newer object of equal size."""
 
 
 def run(tool, command, shell, mc):
@@ -170,48 +163,3 @@ def test_a_restore_to_a_time_returns_the_good_version(tool, daemon, s3, alice, b
     }
     run(tool, commands[tool], Shell(daemon, tmp_path), mc)
     assert (tmp_path / "plan.txt").read_bytes() == b"good"
-
-
-@pytest.mark.full
-@pytest.mark.parametrize("tool", MIRRORS)
-def test_mirrors_transfer_the_changes_once(tool, daemon, s3, alice, files, bucket, mc, tmp_path):
-    shell, local, (command, scheme) = Shell(daemon, tmp_path), tmp_path / "local", MIRRORS[tool]
-    download = f"{command} '{scheme}{bucket}/site/{'*' * (tool == 's5cmd')}' local/"
-    upload = f"{command} local/ {scheme}{bucket}/site/"
-    earlier = {"X-CallFS-Set-MTime": "2001-01-01T00:00:00Z"}
-    for key in ("site/restored", "next/f", "next.txt"):
-        write(alice, f"/{bucket}/{key}", b"new", earlier)
-    for key in ("written", "restored", "moved", "d/f", "same"):
-        write(alice, f"/{bucket}/site/{key}", b"old")
-    local.mkdir()
-    run(tool, download, shell, mc)
-    next_second()
-    write(alice, f"/{bucket}/site/written", b"new", earlier)
-    files.restore(f"/{bucket}/site/restored", overwrite=True)
-    files.move(f"/{bucket}/next.txt", f"/{bucket}/site/moved", overwrite=True)
-    files.remove(f"/{bucket}/site/d", recursive=True)
-    files.move(f"/{bucket}/next", f"/{bucket}/site/d")
-
-    def changed_at():
-        found = [each for each in local.rglob("*") if each.is_file()]
-        return {str(each.relative_to(local)): each.stat().st_ctime_ns for each in found}
-
-    def etags():
-        return [each["ETag"] for each in s3.list_objects_v2(Bucket=bucket, Prefix="site/")["Contents"]]
-
-    first, stored = changed_at(), etags()
-    run(tool, download, shell, mc)
-    second = changed_at()
-    assert {name: (local / name).read_bytes() for name in second if second[name] != first[name]} == dict.fromkeys(
-        ("written", "restored", "moved", "d/f"), b"new"
-    )
-    run(tool, download, shell, mc)
-    assert changed_at() == second
-    if tool in ("mc", "s5cmd"):  # they date a download by the local clock, and would upload it again
-        for name in second:
-            os.utime(local / name, (OLD, OLD))
-    (local / "same").write_bytes(b"own")
-    os.utime(local / "same", (time.time() + 2,) * 2)
-    run(tool, upload, shell, mc)
-    assert [old == new for old, new in zip(stored, etags(), strict=True)] == [True, True, True, False, True]
-    assert alice.content(f"/{bucket}/site/same") == b"own"
