@@ -123,12 +123,13 @@ class CallFSFileSystem(AbstractFileSystem):  # type: ignore[misc]
     def _locate(self, path: str) -> tuple[Client, str]:
         """Return the client for a path's server, and the path on that server."""
         name, _, rest = self._strip_protocol(path).partition("/")
-        if NAME.fullmatch(name) is None:
-            raise ValueError(
-                "a CallFS path must start with the name of a saved server, as in callfs://default/data"
-            )
         if self._server is not None and name != DEFAULT_NAME:
             raise ValueError(f"with endpoint_url, a path must start with callfs://default/, not callfs://{name}/")
+        if NAME.fullmatch(name) is None:
+            raise ValueError(
+                "a CallFS path must start with the name of a server, as in callfs://default/data; "
+                "save one with 'callfs login', or pass endpoint_url and key in storage_options"
+            )
         # fsspec keeps an instance for the life of the process, during which the login can change.
         server = self._server or find_login("" if name == DEFAULT_NAME else name)
         if server not in self._clients:

@@ -80,7 +80,7 @@ def test_servers_and_logins(fs, daemon, home, top, monkeypatch):
             check(f"wrong{home}")
     with pytest.raises(InvalidLogin, match="unknown server nowhere"):
         fs.ls("callfs://nowhere/")
-    with pytest.raises(ValueError, match="callfs://default/"):
+    with pytest.raises(ValueError, match=r"callfs://default/.*storage_options"):
         fs.ls(f"callfs://{home}")
     with pytest.raises(TypeError, match=r"unknown storage option token; .* endpoint_url and key"):
         fsspec.filesystem("callfs", token="secret")
@@ -99,8 +99,9 @@ def test_a_server_in_the_storage_options(fs, daemon, home, top):
         assert top in each.ls("default", detail=False)
         with pytest.raises(PermissionError):
             each.cat(f"{top}/secret")
-    with pytest.raises(ValueError, match="must start with callfs://default/"):
-        bob.ls("callfs://bob/")
+    for wrong in ("callfs://bob/", f"callfs://{home}"):
+        with pytest.raises(ValueError, match="must start with callfs://default/"):
+            bob.ls(wrong)
     for half in ({"key": "a"}, {"endpoint_url": daemon.origin}, {"endpoint_url": "", "key": ""}, {"ca_file": "a"}):
         with pytest.raises(InvalidLogin, match="both endpoint_url and key"):
             fsspec.filesystem("callfs", **half)
