@@ -133,6 +133,16 @@ def test_python(server):
     assert server.client().content("/home/alice/papers/old notes.txt") == b"hello"
 
 
+@pytest.mark.tools
+def test_ffmpeg(server):
+    """The stored stream equals the one that ffmpeg writes to a local disk."""
+    server.as_member().run("ffmpeg -nostdin -v error -f lavfi -i testsrc=duration=30:size=320x240 film.mp4")
+    server.run("mkdir local; ffmpeg -nostdin -v error -i film.mp4 -f hls -hls_playlist_type vod local/index.m3u8")
+    server.run(block("clients", "ffmpeg"))
+    server.wait_for("callfs sync :/home/alice/film stored && diff -r local stored")
+    assert len(server.client().names("/home/alice/film")) == 4
+
+
 @pytest.mark.full  # tests/acceptance/s3_api/test_clients.py runs the same blocks
 def test_s3_clients(server):
     """The administrator creates buckets, and a member uses a share as one."""
