@@ -239,6 +239,8 @@ def test_copy(page, alice, bob, home):
     shows(page, "v1.0", "v1.0 (2)", "a (2).txt", "a.txt")
     assert alice.content(f"{home}/v1.0 (2)/secret/c.txt") == b"v1.0/secret/c.txt"
     assert bob.content(f"{home}/v1.0 (2)/inner/b.txt") == b"v1.0/inner/b.txt"
+    for source, copy in (("a.txt", "a (2).txt"), ("v1.0/inner/b.txt", "v1.0 (2)/inner/b.txt")):
+        assert alice.head(f"{home}/{copy}")["X-CallFS-MTime"] == alice.head(f"{home}/{source}")["X-CallFS-MTime"]
     assert bob.directory(f"{home}/v1.0 (2)/secret").status == 403
 
     bob.patch(bob.stored(f"{home}/v1.0/inner/private"), mode="0600")
