@@ -302,6 +302,9 @@ class IMetadataStore(Interface):
     def instances() -> Deferred[Sequence[Instance]]:
         """Return the registered nodes."""
 
+    def has_garbage() -> Deferred[bool]:
+        """Return whether the garbage queue has any entry. The cost does not depend on its length."""
+
     def count_garbage() -> Deferred[int]:
         """Return the length of the garbage queue. The cost does not depend on the number of files."""
 

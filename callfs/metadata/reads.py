@@ -191,6 +191,10 @@ class StoreReads(ABC):
         """Return all nodes that have ever registered."""
         return self._inline(self.queries.instances)
 
+    def has_garbage(self) -> Deferred[bool]:
+        """Return whether the garbage queue has any entry."""
+        return self._threaded(self.queries.has_garbage)
+
     def count_garbage(self) -> Deferred[int]:
         """Return the length of the garbage queue."""
         return self._threaded(self.queries.count_garbage)

@@ -141,6 +141,13 @@ class GarbageContract(StoreTests):
         (second,) = await self.store.garbage(self.make.now, "localfs", "node-1")
         assert second.id != first.id
 
+    async def test_whether_there_is_garbage(self) -> None:
+        """A row counts wherever its blob is, and whenever it is due."""
+        await self.apply(self.make.create("/f", blob=self.make.blob(placement=S3Placement())))
+        assert await self.store.has_garbage() is False
+        await self.apply(self.make.remove("/f"))
+        assert await self.store.has_garbage() is True
+
 
 class SweepContract(StoreTests):
     """Named, condemned and listed blobs."""

@@ -228,6 +228,11 @@ class TestErase(EngineCase):
         for _ in range(2):
             assert [each.obstacle for each in (await self.erase()).pending] == [Obstacle.BACKUP, Obstacle.DELAY]
 
+    async def test_the_garbage_of_other_customers_is_not_counted(self):
+        await self.put("/eve/file")
+        self.store.count_garbage = self.store.statistics = lambda: self.fail("the whole queue was read")
+        assert (await self.erase()).files == 1
+
     async def test_blobs_are_held_after_the_database_has_lost_commits(self):
         await self.put("/eve/file")
         context = replace(self.context, is_rewound=lambda: succeed(True))

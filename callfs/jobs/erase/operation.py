@@ -259,7 +259,7 @@ class Eraser(Service):
     async def _pending_blobs(self, destroyed_at: int) -> list[Pending]:
         """Return why blobs may remain. The garbage queue has no paths, so they can also be those of other files."""
         context, pending = self._context, []
-        if not await context.metadata.count_garbage():
+        if not await context.metadata.has_garbage():
             return []
         if await BACKUP_LEASES.read_page(context.metadata):
             pending.append(Pending(Obstacle.BACKUP, "blobs stay until the running backup has ended"))

@@ -234,6 +234,11 @@ def applied_commands(connection: Connection, command_ids: Sequence[bytes]) -> tu
     return server_seconds, applied
 
 
+def has_garbage(connection: Connection) -> bool:
+    """Return whether the garbage queue has any entry."""
+    return bool(_row(connection, sql.HAS_GARBAGE)[0])
+
+
 def count_garbage(connection: Connection) -> int:
     """Return the length of the garbage queue."""
     return int(_row(connection, sql.COUNT_GARBAGE)[0])

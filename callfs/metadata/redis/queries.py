@@ -209,6 +209,10 @@ class RedisQueries:
         server_time, *applied = decode_reply(await self._run_script(POINT, "applied", *command_ids))
         return int(server_time) / 1_000_000, applied
 
+    async def has_garbage(self) -> bool:
+        """Return whether the garbage queue has any entry."""
+        return await self.count_garbage() > 0
+
     async def count_garbage(self) -> int:
         """Return the length of the garbage queue."""
         return (await self.statistics()).garbage

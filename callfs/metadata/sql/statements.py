@@ -30,6 +30,7 @@ INSTANCES = "SELECT id, root_id, api_endpoint, last_seen_at FROM instances ORDER
 COUNT_INODES = "SELECT count(*) FILTER (WHERE NOT is_directory), count(*) FILTER (WHERE is_directory) FROM inodes"
 SUM_OF_SIZES = "SELECT coalesce(sum(size), 0) FROM blobs WHERE role = 0"
 COUNT_LINKS = "SELECT count(*) FROM links"
+HAS_GARBAGE = "SELECT EXISTS (SELECT 1 FROM garbage)"
 COUNT_GARBAGE = "SELECT count(*) FROM garbage"
 ANY_CHILD = "SELECT 1 FROM inodes WHERE parent_id = ? AND name > '' LIMIT 1"
 FOREIGN_ENTRIES = "SELECT count(*) FROM inodes WHERE parent_id = ? AND name > '' AND (owner <> ? OR others > 0)"

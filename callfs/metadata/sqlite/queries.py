@@ -450,6 +450,11 @@ def instances(connection: sqlite3.Connection) -> Sequence[Instance]:
     return [instance_from_row(row) for row in connection.execute(sql.INSTANCES).fetchall()]
 
 
+def has_garbage(connection: sqlite3.Connection) -> bool:
+    """Return whether the garbage queue has any entry."""
+    return bool(connection.execute(sql.HAS_GARBAGE).fetchall()[0][0])
+
+
 def count_garbage(connection: sqlite3.Connection) -> int:
     """Return the length of the garbage queue."""
     return int(connection.execute(sql.COUNT_GARBAGE).fetchall()[0][0])
