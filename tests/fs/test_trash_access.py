@@ -1,10 +1,13 @@
 """Taking back an upload, and the ways in that deleted entries keep, regain and lose."""
 
+import gc
 import itertools
+import tracemalloc
 
 from callfs.errors import FileNotFound, LinkNotFound, PermissionDenied
+from callfs.fs import history_items
 from callfs.fs.buckets.pages import KeyRange
-from callfs.fs.history import access_report
+from callfs.fs.history import access_report, withdrawing
 from callfs.fs.links.browsing import locate
 from callfs.metadata.buckets.versioning import version_id_of
 from callfs.model import UNLIMITED_USES, Level, LinkKind, LinkTerms
@@ -58,6 +61,29 @@ class TestWithdrawing(TeamCase):
             await self.roll_back("/team", before, BOB)
             await self.refused(refusal, self.content(path, BOB))
             assert await self.target_of(token) is None
+
+    async def test_the_memory_does_not_grow_with_the_tree(self):
+        self.patch(history_items, "_PAGE_SIZE", 10)
+        self.patch(history_items, "_MAX_FACTS", 20)
+
+        def used_bytes(_):
+            gc.collect()
+            return tracemalloc.get_traced_memory()[0]
+
+        async def bytes_after_the_scan(files):
+            for number in range(2 * files):
+                await self.put(f"/team/{files}/{number // 2}")
+            item = await self.remove(f"/team/{files}", ALICE)
+            measured = self.store.steps.arrival("Withdraw").addCallback(used_bytes)
+            tracemalloc.start()
+            try:
+                assert await withdrawing.withdraw(self.filesystem.context, ALICE, item)
+            finally:
+                tracemalloc.stop()
+            return await measured
+
+        few, many = await bytes_after_the_scan(10), await bytes_after_the_scan(110)
+        assert (many - few) / 100 < 500
 
     async def test_a_link_to_the_directory_omits_it_after_a_restore(self):
         await self.put("/team/f")

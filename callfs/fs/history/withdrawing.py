@@ -1,6 +1,7 @@
 """Lets a user who may not purge their own deleted upload make it private instead."""
 
-from contextlib import suppress
+from collections.abc import AsyncGenerator
+from contextlib import aclosing, suppress
 
 from callfs.errors import FileNotFound, LinkNotFound, PermissionDenied
 from callfs.fs.context import FileContext
@@ -28,39 +29,39 @@ async def withdraw(context: FileContext, principal: Principal, item: Item) -> bo
         return False  # only firm retention has stopped a manager, who did not ask to hide anything
     if (links := await _links_if_own(context, user, item)) is None:
         return False
-    history = await _history_of(context, item)
-    for each in history:
-        if (more := await _links_if_own(context, user, each)) is None:
-            return False
-        links += more
+    versions = set[str]()
+    async with aclosing(_history_of(context, item)) as history:
+        async for each in history:
+            if (more := await _links_if_own(context, user, each)) is None:
+                return False
+            links += more
+            if not item.inode.is_directory:
+                versions.add(each.hidden_path)
     try:
         await metadata.apply(Withdraw(at=context.now(), principal=principal, path=item.hidden_path))
     except FileNotFound, PermissionDenied:
         return False
-    if not item.inode.is_directory:
-        # The versions are private now, but a later save under the same name could pass them to a shared file.
-        for each in history:
-            with suppress(FileNotFound):
-                await metadata.apply(Withdraw(at=context.now(), principal=principal, path=each.hidden_path))
+    # A file's versions are private now, but a later save under the same name could pass them to a shared file.
+    for hidden_path in sorted(versions):
+        with suppress(FileNotFound):
+            await metadata.apply(Withdraw(at=context.now(), principal=principal, path=hidden_path))
     for link in links:
         with suppress(LinkNotFound):
             await metadata.apply(RevokeLink(at=context.now(), principal=principal, token_hash=link.token_hash))
     return True
 
 
-async def _history_of(context: FileContext, item: Item) -> list[Item]:
-    """Return the versions of a deleted file, or the other items from inside a deleted directory."""
+async def _history_of(context: FileContext, item: Item) -> AsyncGenerator[Item]:
+    """Yield the versions of a deleted file, or the other items from inside a deleted directory. Some may repeat."""
     reader = ItemReader(context.metadata, Principal(ROOT_USER, is_admin=True), context.now())
-    history: dict[str, Item] = {}
     # A scan does not know the former paths of an entry inside a deleted tree.
     for path in (item.path, *lineage_of(item.inode).paths):
-        async for _, found in reader.scan(path, item.inode.is_directory):
-            if found is None:
-                continue
-            if any(each.id == item.inode.id for each in (*found.place.slot[:-1], *(found.place.file or ()))):
-                # Its place would take several times the memory.
-                history[found.hidden_path] = Item(found.inode, found.hidden_path, found.retained)
-    return list(history.values())
+        async with aclosing(reader.scan(path, item.inode.is_directory)) as scan:
+            async for _, found in scan:
+                if found is None:
+                    continue
+                if any(each.id == item.inode.id for each in (*found.place.slot[:-1], *(found.place.file or ()))):
+                    yield found
 
 
 async def _links_if_own(context: FileContext, user: str, item: Item) -> list[Link] | None:
