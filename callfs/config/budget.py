@@ -31,8 +31,8 @@ _INITIAL_PART_BYTES = 24 * MIB
 _MIN_INITIAL_PART_BYTES = 12 * MIB
 
 _CACHE_INDEX_SHARE = 16
-_CACHE_ENTRY_BYTES = 400
-"""The memory for one file of the read cache: its entry, its ghost, and its part of the lists that jobs make."""
+_CACHE_ENTRY_BYTES = 500
+"""The memory for one file of the read cache: its entry, ghost and source, and its part of the jobs' lists."""
 _MIN_CACHE_FILE_BYTES = 4096
 _CACHE_BUFFER_SHARE = 6
 _MAX_CACHE_BUFFER_BYTES = 32 * MIB

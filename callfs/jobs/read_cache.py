@@ -20,6 +20,7 @@ from callfs.backends.read_cache.interfaces import (
 )
 from callfs.errors import CallFSError, StartupError
 from callfs.ids import key_number
+from callfs.jobs.read_cache_sources import SourceTracker
 from callfs.jobs.services import new_job
 from callfs.runtime.deferreds import Mutex, returns_deferred, shielded, with_timeout
 from callfs.runtime.periodic_job import PeriodicService, RetryPostponed
@@ -53,6 +54,7 @@ class CacheKeeper(PeriodicService):
         self._context = context
         self.directory = directory
         self._thread = thread
+        self._sources = SourceTracker(context.metadata, directory, thread)
         self._lock = Mutex()
         """Held from the check of a blob to the creation of its file, so that a removal sees every checked file."""
         self._in_use: set[str] = set()
@@ -185,13 +187,17 @@ class CacheKeeper(PeriodicService):
 
     async def remove_deleted(self) -> None:
         """
-        Remove every blob that no file references, even if it is being downloaded.
+        Remove the content of all destroyed files, even if it is being downloaded.
 
         :raises RetryPostponed: the disk has failed, so some may remain.
         :raises callfs.errors.CallFSError: the metadata store has failed.
         """
         try:
-            await self._remove_unwanted(self._context, await self._blob_ids())
+            await self._sources.catch_up()
+            async with self._lock:
+                names = await self._thread.run(self.directory.without_source)
+            unwanted = await self._unwanted(self._context, list(set(map(blob_id_of, names))))
+            await self._delete([name for name in names if blob_id_of(name) in unwanted])
         except OSError as error:
             self._warn_about(error)
             raise RetryPostponed from None
@@ -231,7 +237,8 @@ class CacheKeeper(PeriodicService):
                 blob_ids = [each for each in blob_ids if (hash(each) + self._run_count) % _RUNS_PER_PASS == 0]
             # A running download may be the last chance to get content that the bucket has deleted.
             idle = [each for each in blob_ids if each not in in_use and each not in self._in_use]
-            await self._remove_unwanted(self._context.recent, idle)
+            await self._remove(await self._unwanted(self._context.recent, idle))
+            await self._sources.look_up(self.job.should_stop)
         except OSError as error:
             self._warn_about(error)
 
@@ -239,11 +246,11 @@ class CacheKeeper(PeriodicService):
         async with self._lock:
             return await self._thread.run(self.directory.blob_ids)
 
-    async def _remove_unwanted(self, context: StorageContext, blob_ids: Sequence[str]) -> None:
-        await self._remove(await self._unwanted(context, blob_ids))
-
     async def _remove(self, blob_ids: Collection[str]) -> None:
-        names = await self._call(self.directory.files_of, blob_ids) if blob_ids else []
+        if blob_ids:
+            await self._delete(await self._call(self.directory.files_of, blob_ids))
+
+    async def _delete(self, names: Sequence[str]) -> None:
         errors = []
         for batch in batched(names, _PAGE_SIZE, strict=False):
             errors += await self._call(self.directory.delete, batch)

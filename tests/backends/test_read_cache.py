@@ -137,7 +137,12 @@ class Node:
         self.path, self.bucket, self.clock, self.disk = path, bucket, Clock(), Disk(path)
         self.deleted, self.encryption, self.metrics = set(), Encryption(), Metrics()
         self.reader, self.writer, self.keeper_thread, self.database = (Thread(self.clock) for _ in range(4))
-        metadata = SimpleNamespace(named_blobs=self._named_blobs)
+        metadata = SimpleNamespace(  # it has no feed and no paths; see tests/jobs/test_read_cache_sources.py
+            named_blobs=self._named_blobs,
+            get_by_blob=lambda _: succeed(None),
+            records=lambda *_, **__: succeed([]),
+            store_id="store",
+        )
         context = SimpleNamespace(
             clock=self.clock, metrics=self.metrics, metadata=metadata, encryption=lambda: succeed(self.encryption)
         )

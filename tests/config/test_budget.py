@@ -39,10 +39,10 @@ def test_the_read_cache_takes_its_share(tmp_path):
             replace(plain, s3_cache_path=tmp_path, s3_cache_size=MIB),
         )
     )
-    assert (without.cache_files, large.cache_files // 10_000, small.cache_files) == (0, 16, 256)
+    assert (without.cache_files, large.cache_files // 10_000, small.cache_files) == (0, 13, 256)
     assert large.cache_buffer_bytes == 32 * MIB
     saved = sum(getattr(without, name) - getattr(large, name) for name in SHARES)
-    assert saved == large.cache_files * 400 + large.cache_buffer_bytes
+    assert saved == large.cache_files * 500 + large.cache_buffer_bytes
 
 
 @pytest.mark.parametrize(("total", "connections"), [(768 * MIB, 12), (GIB, 16), (16 * GIB, 64)])

@@ -17,6 +17,7 @@ file.
 ``files.py``       The layout of the directory, and the format of its files
 ``directory.py``   Creates and deletes the files within the size limit
 ``index.py``       The eviction policy
+``sources.py``     The paths from which the files came, by which an erasure finds them
 ``threads.py``     Threads whose callers stop waiting for a slow disk
 =================  ==============================================================================
 """

@@ -3,12 +3,13 @@
 import fcntl
 import os
 import stat
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 
 from callfs.backends.read_cache.files import BLOCKS_DIRECTORY, FILE_NAME, BlockFiles
 from callfs.backends.read_cache.index import Index
 from callfs.backends.read_cache.interfaces import CacheDisk, DirectoryRefused, NewFile, blob_id_of
+from callfs.backends.read_cache.sources import Sources
 from callfs.runtime.file_status import exists, matching
 
 _TAG_NAME = "CACHEDIR.TAG"
@@ -48,6 +49,7 @@ class CacheDirectory:
         self._max_bytes = max_bytes - _FIXED_BYTES
         self._max_files = max_files
         self._index = Index()
+        self._sources = Sources()
         self._lock: int | None = None
         self._indexed: tuple[int | None, ...] = ()
         """The result of :meth:`_identity` when the index was built."""
@@ -56,6 +58,11 @@ class CacheDirectory:
     def used_bytes(self) -> int:
         """See :attr:`ICacheDirectory.used_bytes`."""
         return self._index.total_bytes
+
+    @property
+    def file_count(self) -> int:
+        """See :attr:`ICacheDirectory.file_count`."""
+        return len(self._index)
 
     def may_have(self, name: str) -> bool:
         """See :meth:`ICacheDirectory.may_have`."""
@@ -66,7 +73,7 @@ class CacheDirectory:
         if self._lock is not None and self._identity() == self._indexed:
             return
         self.close()
-        self._index = Index()
+        self._index, self._sources = Index(), Sources()
         self._claim()
         self.disk.identify()
         identity, self.is_indexing = self._identity(), True
@@ -113,9 +120,13 @@ class CacheDirectory:
         found.sort(reverse=True)
         while found:  # oldest first, while the list gives its memory to the index
             _, name, size, is_popular = found.pop()
-            self._index.add(name, _disk_bytes(size))
+            self._add(name, size)
             if is_popular:
                 self._index.promote(name)
+
+    def _add(self, name: str, size: int) -> None:
+        self._index.add(name, _disk_bytes(size))
+        self._sources.add(name)
 
     def _identity(self) -> tuple[int | None, ...]:
         def inode(name: str) -> int | None:
@@ -142,7 +153,7 @@ class CacheDirectory:
         self._evict(limit)
         for file in fitting:
             self._create(file.name)
-            self._index.add(file.name, _disk_bytes(file.size))
+            self._add(file.name, file.size)
             if file.has_first_block and self._index.was_evicted(file.name):
                 self.promote([file.name])
             self._evict(limit)
@@ -194,12 +205,28 @@ class CacheDirectory:
 
     def blob_ids(self) -> list[str]:
         """See :meth:`ICacheDirectory.blob_ids`."""
+        return list({blob_id_of(name) for name in self._index.names()}) if self._refresh_if_present() else []
+
+    def without_source(self) -> list[str]:
+        """See :meth:`ICacheDirectory.without_source`."""
+        return list(self._sources.unknown) if self._refresh_if_present() else []
+
+    def _refresh_if_present(self) -> bool:
+        """Return whether the directory exists, and index it if so. A missing one may be impossible to create."""
         try:
             os.stat(self._files.blocks_path)
         except FileNotFoundError, NotADirectoryError:
-            return []  # even if it cannot be created
+            return False
         self.refresh()
-        return list({blob_id_of(name) for name in self._index.names()})
+        return True
+
+    def note_sources(self, sources: Mapping[str, str]) -> None:
+        """See :meth:`ICacheDirectory.note_sources`."""
+        self._sources.note(sources)
+
+    def forget_sources(self, paths: Collection[str]) -> None:
+        """See :meth:`ICacheDirectory.forget_sources`."""
+        self._sources.forget(paths)
 
     def files_of(self, blob_ids: Collection[str]) -> list[str]:
         """See :meth:`ICacheDirectory.files_of`."""
@@ -219,3 +246,4 @@ class CacheDirectory:
         with suppress(FileNotFoundError):
             os.unlink(self._files.path(name))
         self._index.remove(name, is_evicted)
+        self._sources.remove(name)

@@ -1,6 +1,6 @@
 """The parts of the read cache that the layers above it know."""
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Protocol
 
 import msgspec
@@ -107,6 +107,10 @@ class ICacheDirectory(Protocol):
     def used_bytes(self) -> int:
         """The space that the files take once they are complete. Any thread may read this."""
 
+    @property
+    def file_count(self) -> int:
+        """The number of files. Any thread may read this."""
+
     def may_have(self, name: str) -> bool:
         """Return whether a file can exist. It can unless this process has an index. Any thread may call this."""
 
@@ -131,6 +135,15 @@ class ICacheDirectory(Protocol):
 
     def blob_ids(self) -> list[str]:
         """Return the IDs of the blobs of which anything is cached. This includes :meth:`refresh`."""
+
+    def without_source(self) -> list[str]:
+        """Return the names of the files whose source is unknown. This includes :meth:`refresh`."""
+
+    def note_sources(self, sources: Mapping[str, str]) -> None:
+        """Note the paths from which some files came, by the names of those files."""
+
+    def forget_sources(self, paths: Collection[str]) -> None:
+        """Forget the sources at and below some paths."""
 
     def files_of(self, blob_ids: Collection[str]) -> list[str]:
         """Return the names of the files of some blobs."""
