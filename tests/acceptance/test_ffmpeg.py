@@ -30,14 +30,10 @@ def hls(film, target, *options):
 
 
 @pytest.fixture
-def film(tmp_path_factory, is_persistent):
-    """
-    A film, beside which is the stream that ffmpeg makes of it on a local disk.
-
-    A persistent connection ends with a reset, which discards unsent data. Its film fits into one TCP window.
-    """
+def film(tmp_path_factory):
+    """A film that exceeds a TCP window, beside which is the stream that ffmpeg makes of it on a local disk."""
     path = tmp_path_factory.mktemp("film") / "film.ts"
-    source = f"testsrc=duration={SEGMENTS}:rate=2:size={'32x32' if is_persistent else '1280x720'}"
+    source = f"testsrc=duration={SEGMENTS}:rate=2:size=1280x720"
     ffmpeg("-f", "lavfi", "-i", source, "-c:v", "mpeg4", "-g", "2", "-q:v", "2", path)
     hls(path, path.with_name("index.m3u8"))
     return path
@@ -76,3 +72,21 @@ def test_streams_are_complete_while_workers_start_and_stop(start_daemon, film, s
                     path = f"{directory}/{name}"
                     eventually(lambda path=path, content=content: alice.get(path).body == content, what=path)
         wait_for_gauge(node, WORKERS, 0)
+
+
+@pytest.mark.slow
+def test_a_long_film_on_one_connection(start_daemon, tmp_path):
+    node, film = start_daemon(), tmp_path / "film.ts"
+    source = "testsrc=duration=400:rate=2:size=320x240"
+    ffmpeg("-f", "lavfi", "-i", source, "-c:v", "mpeg4", "-g", "2", "-q:v", "2", film)
+    hls(film, tmp_path / "index.m3u8")
+    options = ("-method", "PUT", "-http_persistent", "1")
+    options += ("-headers", f"Authorization: Bearer {node.keys['alice']}\r\n")
+    hls(film, f"{node.origin}/v1/files/film/index.m3u8", *options)
+    playlist, segments = (tmp_path / "index.m3u8").read_bytes(), list(tmp_path.glob("index*.ts"))
+    with contextlib.closing(node.client()) as alice:
+        eventually(lambda: alice.get("/film/index.m3u8").body == playlist, within_seconds=120)
+        assert [each.name for each in segments if alice.get(f"/film/{each.name}").body == each.read_bytes()] == [
+            each.name for each in segments
+        ]
+    assert len(segments) == 400

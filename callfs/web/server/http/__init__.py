@@ -19,6 +19,7 @@ or HTTP/3.
 ``response_body.py``   Sending a response body, with back-pressure
 ``paced_output.py``    Writing content as fast as its client reads
 ``writer.py``          The output side of an HTTP/1 connection, and its write timeout
+``held_responses.py``  Delaying the responses to uploads that are pipelined
 ``batching.py``        Batched processing of small requests
 ``headers.py``         The status line and response headers
 ``caching.py``         The headers that keep responses out of shared caches

@@ -21,6 +21,7 @@ before the sender is authenticated, nothing has to be checked a second time.
 import enum
 import re
 from collections.abc import Callable
+from http import HTTPStatus
 from typing import Any
 
 from twisted.internet.interfaces import IDelayedCall, IHalfCloseableProtocol
@@ -77,6 +78,10 @@ class State(enum.Enum):
 
 # Each request checks the state about twenty times, and looking up an enum member is slow.
 _HEAD, _BODY, _BUSY, _LINGER, _UPGRADED, _CLOSED = State
+
+
+def _is_streamed_upload(head: HTTP1Head) -> bool:
+    return head.method == "PUT" and head.body_length is None and not head.expects_continue
 
 
 @implementer(IHalfCloseableProtocol)
@@ -266,6 +271,8 @@ class Channel(ResponseWriter):
         self._read_timer.stop()
         self._head = head
         self.reset_response(head.http_1_1)
+        if self._held and not _is_streamed_upload(head):
+            self._held.send_all()
         body = BodyStream(head.body_length, self)
         exchange = self._exchange = Exchange(self._context, self, head, body)
         if (head.method in _WRITING_METHODS) != self._is_writing:
@@ -409,6 +416,15 @@ class Channel(ResponseWriter):
     def should_reconnect(self) -> bool:
         """See :meth:`ask_to_reconnect`."""
         return self._should_reconnect and not self._input
+
+    def should_hold(self, status: int) -> bool:
+        """Return whether a client has shown that it streams uploads without waiting for their responses."""
+        if not (self._held or (self._input and status < HTTPStatus.MULTIPLE_CHOICES)):
+            return False
+        return self._head is not None and _is_streamed_upload(self._head) and not self.close_after
+
+    def input_progress(self) -> int | None:
+        return self._arrivals.received if self._reading and self._state is not _BUSY else None
 
     def exchange_ended(self) -> None:
         exchange, self._exchange = self._exchange, None

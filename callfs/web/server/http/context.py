@@ -71,6 +71,7 @@ class Context:
     :param closing: whether the site is stopping. If so, a connection accepts no request after its current one.
     :param window_growth_bytes: the total growth of all HTTP/2 receive windows; see
         :mod:`callfs.web.server.http2.windows`.
+    :param held_response_bytes: see :mod:`callfs.web.server.http.held_responses`.
     """
 
     front_ends: FrontEnds
@@ -91,6 +92,7 @@ class Context:
     starting: Signal = field(default_factory=Signal)
     closing: bool = False
     window_growth_bytes: int = 0
+    held_response_bytes: int = 0
     _date_second: int = -1
     _date: str = ""
     _date_line: bytes = b""

@@ -27,6 +27,7 @@ from callfs.web.server.http import splice, tls_file
 from callfs.web.server.http.context import Context
 from callfs.web.server.http.forwarded import normalize_address
 from callfs.web.server.http.headers import header_lines, static_block, status_line
+from callfs.web.server.http.held_responses import HeldResponses
 from callfs.web.server.http.idle_timer import SlowReaderTimer
 from callfs.web.server.http.response_body import ClientDisconnected, ResponseHead
 from callfs.web.server.http.sendfile import Pace, Sender, plain_tcp_socket, send_file
@@ -116,6 +117,7 @@ class ResponseWriter(Protocol):
         self._has_socket = False
         self._is_producer = False
         self._pending_response = b""
+        self._held: HeldResponses | None = None
         self._written = 0
         self._flushed = 0
         self._write_timer = SlowReaderTimer(
@@ -138,6 +140,8 @@ class ResponseWriter(Protocol):
         self._is_producer = False
         self._plain_socket = self._socket = None
         self._pending_response = b""
+        if self._held:
+            self._held.discard()
         discard_unsent(self.transport)
 
     def _register_producer(self) -> None:
@@ -146,7 +150,7 @@ class ResponseWriter(Protocol):
 
     def unregister_producer(self) -> None:
         """Unregister as the producer, which lets the transport close as soon as its buffer is empty."""
-        self._flush_pending_response()
+        self._flush_responses()
         if self._is_producer:
             self._is_producer = False
             self.transport.unregisterProducer()
@@ -161,6 +165,14 @@ class ResponseWriter(Protocol):
 
     def should_reconnect(self) -> bool:
         """Return whether the response that is about to start asks the client to close the connection."""
+        raise NotImplementedError
+
+    def should_hold(self, status: int) -> bool:
+        """Return whether the response that is about to start joins the :class:`HeldResponses`."""
+        raise NotImplementedError
+
+    def input_progress(self) -> int | None:
+        """See :class:`HeldResponses`."""
         raise NotImplementedError
 
     def reset_response(self, http_1_1: bool) -> None:
@@ -187,18 +199,36 @@ class ResponseWriter(Protocol):
             close=self.close_after or self.should_reconnect(),
         )
         self.headers_sent = True
+        is_small = self._remaining == len(first) <= _MAX_BATCHED_BODY_BYTES
+        if is_small and self.should_hold(head.response.status):
+            self._count_sent(len(first))
+            self._hold(data + first)
+            return
+        if self._held:
+            self._held.send_all()
         if self._chunked:
             self._context.memory.limit_unsent(self._socket)
             self.write_raw(data)
             self.write(first)
             return
         self._count_sent(len(first))
-        if self._remaining != 0 or not self._has_socket or len(first) > _MAX_BATCHED_BODY_BYTES:
-            self._context.memory.limit_unsent(self._socket)
-            self.write_raw(data + first)
-        else:
+        if is_small and self._has_socket:
             self._pending_response = data + first
             self._context.batcher.respond(self._flush_pending_response)
+        else:
+            self._context.memory.limit_unsent(self._socket)
+            self.write_raw(data + first)
+
+    def _hold(self, response: bytes) -> None:
+        if self._held is None:
+            self._held = HeldResponses(self._context, self.transport, self.write_raw, self.input_progress)
+        self._held.add(response)
+
+    def _flush_responses(self) -> None:
+        """Send all complete responses."""
+        self._flush_pending_response()
+        if self._held:
+            self._held.send_all()
 
     def _flush_pending_response(self) -> None:
         """Send the response that is waiting for its batch, if any. This must precede any other output."""
@@ -301,7 +331,7 @@ class ResponseWriter(Protocol):
     @returns_deferred
     async def wait_until_acked(self) -> bool:
         """Fire with true once the client has acknowledged the last byte, or with false if it never will."""
-        self._flush_pending_response()
+        self._flush_responses()
         self._wait_for_client(True)
         try:
             return await wait_until_acked(self.transport, self._context.clock)
@@ -354,7 +384,7 @@ class ResponseWriter(Protocol):
     def abort(self) -> None:
         """Abort the connection, so that the client cannot mistake a partial response for a complete one."""
         self.was_aborted = True
-        self._flush_pending_response()
+        self._flush_responses()
         self.transport.abortConnection()
 
     def half_close(self) -> None:
