@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from itertools import count
 
 from callfs.errors import BadRequest, CursorExpired
-from callfs.metadata.feed import CHANGES, Change, name_of
+from callfs.metadata.feed import CHANGES, Change, ChangeKind, name_of
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import DropRecords, RecordKind, SetRecord, Stored, prefix_range
 
@@ -82,6 +82,26 @@ async def read_after(metadata: IMetadataStore, cursor: Cursor, limit: int) -> li
         "the cursor has expired or belongs to another server, so changes may be missing; start again without a "
         "cursor, and then list the directory"
     )
+
+
+async def changed_paths(
+    metadata: IMetadataStore, cursor: Cursor, end: Cursor
+) -> AsyncGenerator[tuple[set[str], Cursor]]:
+    """
+    Yield the paths at or below which files have lost their content or place, in batches with the cursor after each.
+
+    :raises CursorExpired: the feed does not have the cursor, or does not list all changes after it.
+    """
+    while entries := await read_after(metadata, cursor, BATCH_ENTRIES):
+        changes, cursor = [entry.value for entry in entries], cursor_of(entries[-1])
+        if any(change.kind is ChangeKind.RESCAN for change in changes):
+            raise CursorExpired("the feed omits changes")
+        yield (
+            {each.before.path for each in changes if each.before and each.kind is not ChangeKind.ATTRIBUTES},
+            cursor,
+        )
+        if cursor.position >= end.position:
+            return
 
 
 async def newest_changes(

@@ -16,8 +16,7 @@ from itertools import batched
 from callfs import paths
 from callfs.backends.read_cache.interfaces import ICacheDirectory, ICacheThreads, blob_id_of
 from callfs.errors import CursorExpired
-from callfs.fs.feed_entries import BATCH_ENTRIES, Cursor, cursor_of, latest_cursor, read_after
-from callfs.metadata.feed import ChangeKind
+from callfs.fs.feed_entries import Cursor, changed_paths, latest_cursor
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.runtime.deferreds import Mutex
 
@@ -79,17 +78,9 @@ class SourceTracker:
         if end.position - self._cursor.position > self._directory.file_count * _CHANGES_PER_LOOKUP:
             return False
         with suppress(CursorExpired):
-            while entries := await read_after(self._metadata, self._cursor, BATCH_ENTRIES):
-                changed = set[str]()
-                for change in (entry.value for entry in entries):
-                    if change.kind is ChangeKind.RESCAN:
-                        return False
-                    if change.before is not None and change.kind is not ChangeKind.ATTRIBUTES:
-                        changed.add(change.before.path)
+            async for changed, cursor in changed_paths(self._metadata, self._cursor, end):
                 await self._thread.run(self._directory.forget_sources, changed)
-                self._cursor = cursor_of(entries[-1])
-                if self._cursor.position >= end.position:
-                    break
+                self._cursor = cursor
             return True
         return False
 

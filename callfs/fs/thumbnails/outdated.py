@@ -17,9 +17,8 @@ from typing import Protocol
 
 from callfs import paths
 from callfs.errors import CursorExpired
-from callfs.fs.feed_entries import BATCH_ENTRIES, Cursor, cursor_of, latest_cursor, read_after
+from callfs.fs.feed_entries import Cursor, changed_paths, latest_cursor
 from callfs.fs.thumbnails.cache import Cache
-from callfs.metadata.feed import ChangeKind
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.runtime.in_flight import map_in_order
 
@@ -85,17 +84,9 @@ class Pass:
         if lookups > 0 and await self._use(self._cache.count, lookups) < lookups:
             return False
         with suppress(CursorExpired):
-            while entries := await read_after(self._metadata, cursor, BATCH_ENTRIES):
+            async for changed, reached in changed_paths(self._metadata, cursor, end):
                 self._check_running()
-                changed, cursor = set[str](), cursor_of(entries[-1])
-                for change in (entry.value for entry in entries):
-                    if change.kind is ChangeKind.RESCAN:
-                        return False
-                    if change.before is not None and change.kind is not ChangeKind.ATTRIBUTES:
-                        changed.add(change.before.path)
-                await self._use(self._cache.mark_changed, changed, str(cursor))
-                if cursor.position >= end.position:
-                    break
+                await self._use(self._cache.mark_changed, changed, str(reached))
             return True
         return False
 
