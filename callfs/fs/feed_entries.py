@@ -22,6 +22,7 @@ BATCH_ENTRIES = 500
 Entry = Stored[Change]
 
 _ORIGIN = RecordKind("job/feed-id", str)
+_BEYOND_ALL = name_of(10**16 - 1)
 _CURSOR = re.compile(r"(0|[1-9][0-9]{0,15})-([0-9a-f]{16})")
 
 
@@ -62,6 +63,16 @@ async def latest_cursor(metadata: IMetadataStore) -> Cursor:
     """Return the cursor at the end of the feed."""
     newest = await CHANGES.read_last(metadata)
     return _start(metadata) if newest is None else cursor_of(newest)
+
+
+async def cursor_after_all(metadata: IMetadataStore) -> Cursor:
+    """
+    Like :func:`latest_cursor`, but never return a cursor that precedes a committed change.
+
+    :raises callfs.errors.InsufficientStorage: PostgreSQL has no room to append those changes to the feed.
+    """
+    await CHANGES.read_page(metadata, after=_BEYOND_ALL, limit=1)  # only an empty page reports that
+    return await latest_cursor(metadata)
 
 
 async def read_after(metadata: IMetadataStore, cursor: Cursor, limit: int) -> list[Entry]:

@@ -16,7 +16,7 @@ from itertools import batched
 from callfs import paths
 from callfs.backends.read_cache.interfaces import ICacheDirectory, ICacheThreads, blob_id_of
 from callfs.errors import CursorExpired
-from callfs.fs.feed_entries import Cursor, changed_paths, latest_cursor
+from callfs.fs.feed_entries import Cursor, changed_paths, cursor_after_all
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.runtime.deferreds import Mutex
 
@@ -25,6 +25,7 @@ _PAGE_SIZE = 100
 _MAX_LOOKUPS_PER_RUN = 10_000
 _CHANGES_PER_LOOKUP = 10
 """The number of changes that cost about as much as looking up one source."""
+_EXPIRED = Cursor(0, "")
 
 
 class SourceTracker:
@@ -62,11 +63,15 @@ class SourceTracker:
             async with self._lock:
                 found = {blob_id: await self._path_of(blob_id) for blob_id in set(map(blob_id_of, page))}
                 sources = {name: path for name in page if (path := found[blob_id_of(name)]) is not None}
-                await self._thread.run(self._directory.note_sources, sources)
-                await self._advance()  # the cursor then expires if the store loses a commit that a lookup has seen
+                try:
+                    await self._thread.run(self._directory.note_sources, sources)
+                    await self._advance()  # the cursor then expires if the store loses a commit that a lookup saw
+                except Exception:
+                    self._cursor = _EXPIRED
+                    raise
 
     async def _advance(self) -> None:
-        end = await latest_cursor(self._metadata)
+        end = await cursor_after_all(self._metadata)
         if self._cursor != end and not await self._follow_feed(end):
             await self._thread.run(self._directory.forget_sources, [paths.ROOT])
             self._cursor = end

@@ -4,14 +4,16 @@ import contextlib
 import random
 
 import msgspec
+from twisted.internet.defer import fail
 
 from callfs.backends.read_cache.directory import CacheDirectory
 from callfs.backends.read_cache.files import BlockFiles, file_name
 from callfs.backends.read_cache.interfaces import NewFile, Report, blob_id_of
 from callfs.backends.read_cache.threads import CacheThreads
-from callfs.errors import CallFSError
+from callfs.errors import CallFSError, MetadataUnavailable
 from callfs.fs.erase.destroy import take_apart_removed_trees
 from callfs.jobs.read_cache import CacheKeeper
+from callfs.jobs.read_cache_sources import SourceTracker
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.feed import CHANGES
 from callfs.metadata.records import DropRecords
@@ -90,6 +92,21 @@ class TestSources(HistoryCase):
         await self.store.apply(WriteRecords(at=self.now(), lock="test", writes=(trim,)))
         await self.keeper.remove_deleted()
         assert self.cached() == {other}
+
+    async def test_no_source_is_trusted_that_was_noted_just_before_the_store_failed(self):
+        blob_id, note = await self.put_and_cache("/eve/file"), self.directory.note_sources
+        tracker = SourceTracker(self.store, self.directory, CacheThreads([Thread(self.clock)], self.clock, 10))
+        outages = []
+
+        def note_and_fail(sources):
+            note(sources)
+            outages.append(self.patch(self.store, "records", lambda *_, **__: fail(MetadataUnavailable("down"))))
+
+        self.patch(self.directory, "note_sources", note_and_fail)
+        await self.refused(MetadataUnavailable, tracker.look_up(lambda: False))
+        outages[0].restore()
+        await tracker.catch_up()
+        assert list(map(blob_id_of, self.directory.without_source())) == [blob_id]
 
     async def test_content_is_found_wherever_it_went_before_its_destruction(self):
         chance, destroyed = random.Random(1), set()

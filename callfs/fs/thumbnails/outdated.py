@@ -17,7 +17,7 @@ from typing import Protocol
 
 from callfs import paths
 from callfs.errors import CursorExpired
-from callfs.fs.feed_entries import Cursor, changed_paths, latest_cursor
+from callfs.fs.feed_entries import Cursor, changed_paths, cursor_after_all, latest_cursor
 from callfs.fs.thumbnails.cache import Cache
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.runtime.in_flight import map_in_order
@@ -59,7 +59,7 @@ class Pass:
 
     async def run(self) -> None:
         """Delete the thumbnails that were outdated when the pass began."""
-        end = await latest_cursor(self._metadata)
+        end = await cursor_after_all(self._metadata)
         if not await self._follow_feed(end):
             await self._use(self._cache.mark_changed, [paths.ROOT], str(end))
         after_name = ""

@@ -15,6 +15,7 @@ from twisted.logger import globalLogPublisher
 from twisted.trial.unittest import TestCase
 
 from callfs.errors import InsufficientStorage, MetadataUnavailable, OutcomeUnknown
+from callfs.fs.feed_entries import cursor_after_all, latest_cursor
 from callfs.metadata.commands import BeginImport, FinishImport
 from callfs.metadata.interfaces import StoreUnusable
 from callfs.metadata.postgres.store import PostgresStore
@@ -430,6 +431,17 @@ class RefusingTests(Harried, TestCase):
             assert [inode.path for inode in await self.store.walk("/")] == ["/before"]
             operator.execute("DROP TRIGGER no_room ON callfs_fs_blobs")
         assert (await self.store.apply(self.make.create("/after"))).created
+
+    async def test_an_erasure_learns_that_the_feed_of_a_full_disk_is_incomplete(self):
+        await self.store.apply(self.make.create("/first"))
+        before = await cursor_after_all(self.store)
+        await self.store.apply(self.make.create("/second"))
+        with self.server().connect(self.dsn) as operator:
+            operator.execute(NO_ROOM.replace("callfs_fs_blobs", "callfs_fs_records"))
+            assert await latest_cursor(self.store) == before
+            await failure(cursor_after_all(self.store), InsufficientStorage)
+            operator.execute("DROP TRIGGER no_room ON callfs_fs_records")
+        assert (await cursor_after_all(self.store)).position == before.position + 1
 
     async def test_a_lock_that_is_held(self) -> None:
         """What another session locks is waited for within the time limit; reads pass by."""
