@@ -419,7 +419,7 @@ class Channel(ResponseWriter):
 
     def should_hold(self, status: int) -> bool:
         """Return whether a client has shown that it streams uploads without waiting for their responses."""
-        if not (self._held or (self._input and status < HTTPStatus.MULTIPLE_CHOICES)):
+        if not (self._held or (self._input.lstrip(b"\r\n") and status < HTTPStatus.MULTIPLE_CHOICES)):
             return False
         return self._head is not None and _is_streamed_upload(self._head) and not self.close_after
 

@@ -18,6 +18,7 @@ from callfs.web.cors import CorsPolicy, Vocabulary
 from callfs.web.server.http.batching import RequestBatcher
 from callfs.web.server.http.forwarded import TrustedProxies
 from callfs.web.server.http.front_end import Authenticate, FrontEnds
+from callfs.web.server.http.held_responses import Holders
 from callfs.web.server.http.idle_timer import MIN_READ_RATE
 from callfs.web.server.http.short_path import ShortPath
 
@@ -71,7 +72,6 @@ class Context:
     :param closing: whether the site is stopping. If so, a connection accepts no request after its current one.
     :param window_growth_bytes: the total growth of all HTTP/2 receive windows; see
         :mod:`callfs.web.server.http2.windows`.
-    :param held_response_bytes: see :mod:`callfs.web.server.http.held_responses`.
     """
 
     front_ends: FrontEnds
@@ -92,13 +92,13 @@ class Context:
     starting: Signal = field(default_factory=Signal)
     closing: bool = False
     window_growth_bytes: int = 0
-    held_response_bytes: int = 0
     _date_second: int = -1
     _date: str = ""
     _date_line: bytes = b""
 
     def __post_init__(self) -> None:
         self.batcher = RequestBatcher(self.clock, self.short_path)
+        self.holders = Holders(self.clock, self.batcher)
         self.vocabulary: Vocabulary = self.front_ends.vocabulary
 
     @property

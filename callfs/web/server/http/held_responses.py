@@ -7,20 +7,39 @@ therefore wait until the client has paused or closed its side.
 """
 
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from typing import Any
 
-from twisted.internet.interfaces import IDelayedCall
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from callfs.runtime.tcp import buffered_bytes, underlying_transport
-from callfs.web.server.http.context import Context
+from callfs.web.server.http.batching import RequestBatcher
 
 PAUSE_SECONDS = 1.0
 """How long a client must have sent nothing to get its responses. Shorter pauses come from lost packets."""
 
 MAX_HELD_BYTES = 8 * 1024 * 1024
-"""The limit for all connections of a process. A film of two hours with its playlists needs about 2 MiB."""
+"""The limit for a site. A film of two hours needs about 2 MiB."""
 
 _PIECE_BYTES = 16 * 1024
+
+
+@dataclass
+class Holders:
+    """The connections of a site that hold responses."""
+
+    clock: IReactorTime
+    batcher: RequestBatcher
+    members: set[HeldResponses] = field(default_factory=set)
+    total_bytes: int = 0
+
+    def keep_to_limit(self) -> None:
+        """Make the largest holder send, so that it cannot take the share of the others."""
+        if self.total_bytes > MAX_HELD_BYTES:
+            largest = max(self.members, key=len)
+            largest.send_some()
+            if self.total_bytes > MAX_HELD_BYTES:
+                largest.send_all()
 
 
 class HeldResponses:
@@ -32,26 +51,27 @@ class HeldResponses:
     """
 
     def __init__(
-        self, context: Context, transport: Any, write: Callable[[bytes], None], progress: Callable[[], int | None]
+        self, holders: Holders, transport: Any, write: Callable[[bytes], None], progress: Callable[[], int | None]
     ) -> None:
-        self._context = context
+        self._holders = holders
         self._transport = underlying_transport(transport)
         self._write = write
         self._progress = progress
         self._data = bytearray()
         self._timer: IDelayedCall | None = None
 
-    def __bool__(self) -> bool:
-        return bool(self._data)
+    def __len__(self) -> int:
+        return len(self._data)
 
     def add(self, response: bytes) -> None:
         """Hold a response."""
+        holders = self._holders
         self._data += response
-        self._context.held_response_bytes += len(response)
-        if self._context.held_response_bytes > MAX_HELD_BYTES:
-            self.send_all()
-        elif self._timer is None:
-            self._watch()
+        holders.total_bytes += len(response)
+        holders.members.add(self)
+        if self._timer is None:
+            self._timer = holders.clock.callLater(0, self._check, None)  # the exchange has ended by then
+        holders.keep_to_limit()
 
     def send_all(self) -> None:
         """Send the responses. This must precede any other output."""
@@ -59,31 +79,34 @@ class HeldResponses:
             self._send(len(self._data))
         self.discard()
 
+    def send_some(self) -> None:
+        """Send what the kernel takes. More would stop the connection's requests until the client reads it."""
+        while self._data and not buffered_bytes(self._transport):
+            self._send(_PIECE_BYTES)
+        if not self._data:
+            self.discard()
+
     def discard(self) -> None:
         """Drop the responses."""
         self._take(len(self._data))
+        self._holders.members.discard(self)
         timer, self._timer = self._timer, None
         if timer is not None:
             timer.cancel()
 
-    def _watch(self) -> None:
-        self._timer = self._context.clock.callLater(PAUSE_SECONDS, self._check, self._progress())
-
     def _check(self, before: int | None) -> None:
-        self._timer = None
-        if before is not None and before == self._progress():
-            # A full send buffer would stop the connection's requests, and ffmpeg would never empty it.
-            while self._data and not buffered_bytes(self._transport):
-                self._send(_PIECE_BYTES)
+        self._timer, progress = None, self._progress()
+        if progress is not None and progress == before:
+            self.send_some()
         if self._data:
-            self._watch()
+            self._timer = self._holders.clock.callLater(PAUSE_SECONDS, self._check, progress)
 
     def _send(self, count: int) -> None:
-        self._context.batcher.flush_reports()
+        self._holders.batcher.flush_reports()
         self._write(self._take(count))
 
     def _take(self, count: int) -> bytes:
         piece = bytes(self._data[:count])
         del self._data[:count]
-        self._context.held_response_bytes -= len(piece)
+        self._holders.total_bytes -= len(piece)
         return piece

@@ -221,7 +221,7 @@ class ResponseWriter(Protocol):
 
     def _hold(self, response: bytes) -> None:
         if self._held is None:
-            self._held = HeldResponses(self._context, self.transport, self.write_raw, self.input_progress)
+            self._held = HeldResponses(self._context.holders, self.transport, self.write_raw, self.input_progress)
         self._held.add(response)
 
     def _flush_responses(self) -> None:

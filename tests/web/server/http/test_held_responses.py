@@ -2,13 +2,16 @@
 
 import select
 import socket
+from contextlib import closing
 
 from callfs.errors import PermissionDenied
 from callfs.web.messages import Response
 from callfs.web.server.http import held_responses
+from tests.support.http import Wire
 from tests.support.site import SiteCase
 from tests.support.waiting import eventually
 
+LARGE = b"x" * 4000
 _HEAD = b"%b /v1/files/%b HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer user\r\n"
 
 
@@ -38,7 +41,7 @@ class HeldResponsesTests(SiteCase):
             await request.body.read(100)
             if request.path == "/refused":
                 raise PermissionDenied("not yours")
-            return Response(body=request.path.encode())
+            return Response(body=LARGE if request.path == "/large" else request.path.encode())
 
         await self.serve(respond)
         return lambda path: eventually(lambda: path in paths)
@@ -72,7 +75,7 @@ class HeldResponsesTests(SiteCase):
         await self.begin()
 
         def client(wire):
-            wire.send(upload(b"a"))
+            wire.send(upload(b"a") + b"\r\n")
             alone = read(wire, 1)
             wire.send(upload(b"b") + upload(b"c") + download(b"d"))
             return alone + read(wire, 3)
@@ -83,7 +86,17 @@ class HeldResponsesTests(SiteCase):
         await self.begin()
         assert await self.talk(lambda wire: wire.send(upload(b"refused") * 2) or read(wire, 2)) == [403, 403]
 
-    async def test_the_memory_is_limited(self):
-        await self.begin()
-        self.patch(held_responses, "MAX_HELD_BYTES", 2000)
-        assert await self.talk(lambda wire: wire.send(upload(b"a") * 40) or read(wire, 20)) == [b"/a"] * 20
+    async def test_the_largest_holder_gives_way(self):
+        wait_for = await self.begin()
+        self.patch(held_responses, "MAX_HELD_BYTES", 20_000)
+
+        def client(wire):
+            wire.send(upload(b"large") * 4 + upload(b"end"))
+            wait_for("/end")
+            with closing(Wire(self.address)) as other:
+                other.send(upload(b"large") * 2 + upload(b"last"))
+                wait_for("/last")
+                assert select.select([other.socket], [], [], 0)[0] == []
+                return read(wire, 4)
+
+        assert await self.talk(client) == [LARGE] * 4
