@@ -10,7 +10,7 @@ from pathlib import Path
 
 import click
 
-from callfs.cli.files.failures import UsageFailure
+from callfs.cli.files.failures import AmbiguousExclusion, UsageFailure
 from callfs.cli.files.trees import Item, Kind, lineage, parent
 from callfs.patterns import InvalidPattern, alternatives, escape, has_wildcards, is_valid, mask, translate
 from callfs.runtime.file_status import lexists
@@ -104,7 +104,7 @@ class Excludes:
     that name besides ``Trip 2``.
 
     ``cache,tmp`` is one name, as ``Smith, John`` is. It was probably meant as a list if an entry matches only one
-    of its items, so looking up such an entry raises :class:`UsageFailure`.
+    of its items, so looking up such an entry raises :class:`AmbiguousExclusion`.
 
     :param patterns: the result of :func:`given_patterns`, or patterns that a sync has saved.
     :param sync_state: whether to also exclude the names for which :func:`is_sync_state` is true.
@@ -118,10 +118,13 @@ class Excludes:
         self._lists = {each: _compile(items) for each in self.patterns if (items := _items_of(each))}
 
     def __contains__(self, item: Item) -> bool:
-        if (self._sync_state and is_sync_state(item.name)) or _matches(self._expressions, item):
+        return (self._sync_state and is_sync_state(item.name)) or self._look_up(item)
+
+    def _look_up(self, item: Item, *, with_anchored: bool = True) -> bool:
+        if _matches(self._expressions, item, with_anchored):
             return True
         for pattern, expressions in self._lists.items():
-            if _matches(expressions, item):
+            if _matches(expressions, item, with_anchored):
                 raise _meant_as_list(pattern, item)
         return False
 
@@ -133,8 +136,8 @@ class Excludes:
 
     def matches_name(self, name: str, is_directory: bool) -> bool:
         """Return whether a pattern without a leading slash matches the name of a source itself."""
-        unanchored = [each for each in self._expressions if not each.pattern.startswith("^")]
-        return bool(name) and _matches(unanchored, Item(name, Kind.DIRECTORY if is_directory else Kind.FILE))
+        item = Item(name, Kind.DIRECTORY if is_directory else Kind.FILE)
+        return bool(name) and self._look_up(item, with_anchored=False)
 
     def covers(self, path: str, is_directory: bool) -> bool:
         """Return whether the entry at a relative path or one of its ancestors is excluded."""
@@ -181,11 +184,11 @@ class ExcludeOptions:
         return tuple(each for each in dict.fromkeys((*saved, *self.added)) if each not in self.dropped)
 
 
-def _matches(expressions: list[re.Pattern[str]], item: Item) -> bool:
+def _matches(expressions: list[re.Pattern[str]], item: Item, with_anchored: bool = True) -> bool:
     if not expressions:
         return False
     path = unicodedata.normalize("NFC", f"/{item.path}{'/' if item.is_directory else ''}")
-    return any(expression.search(path) for expression in expressions)
+    return any(each.search(path) for each in expressions if with_anchored or not each.pattern.startswith("^"))
 
 
 def _compile(patterns: Iterable[str]) -> list[re.Pattern[str]]:
@@ -252,10 +255,10 @@ def _items_of(pattern: str) -> list[str]:
     return items if len(items) > 1 and all(each.strip("*?/") for each in items) else []  # *,v is a name
 
 
-def _meant_as_list(pattern: str, item: Item) -> UsageFailure:
+def _meant_as_list(pattern: str, item: Item) -> AmbiguousExclusion:
     as_name = re.sub(r"(?<!\\)[,;|]", r"\\\g<0>", pattern)
     as_list = f"{{{','.join(_items_of(pattern))}}}"
-    return UsageFailure(
+    return AmbiguousExclusion(
         f"the exclusion {_quoted(pattern)} is one name, so it does not cover {_quoted(item.path)}; write "
         f"'{as_list}' for a list, or '{as_name}' for that name, and end a saved pattern with --drop-exclude"
     )

@@ -69,6 +69,10 @@ class UsageFailure(Exception):
     """The command cannot be run as given. The message says what to do."""
 
 
+class AmbiguousExclusion(UsageFailure):
+    """An exclusion was probably meant to cover an entry, but does not."""
+
+
 class Skipped(Exception):
     """An entry was left out because of its type. Unlike other errors, this does not prevent deletions."""
 
@@ -108,7 +112,7 @@ def is_fatal(error: Exception) -> bool:
     """Return whether an error would also affect every other entry, so that a command should stop."""
     if is_local_error(error):
         return error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EPIPE)
-    if is_busy(error):
+    if is_busy(error) or isinstance(error, AmbiguousExclusion):
         return True
     if isinstance(error, ApiError) and not error.code and error.status in GATEWAY_STATUSES:
         return True

@@ -8,7 +8,15 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import NoReturn
 
-from callfs.cli.files.failures import EXPECTED_ERRORS, Failures, UsageFailure, error_line, format_error, is_fatal
+from callfs.cli.files.failures import (
+    EXPECTED_ERRORS,
+    AmbiguousExclusion,
+    Failures,
+    UsageFailure,
+    error_line,
+    format_error,
+    is_fatal,
+)
 from callfs.cli.files.selection import Selection
 from callfs.cli.files.sync import Synchronizer
 from callfs.cli.files.transfer_pool import TransferPool
@@ -227,7 +235,9 @@ class Follower:
                 pool.has_errors = self._has_errors
                 self._delete(synchronizer, collected)
         except EXPECTED_ERRORS as error:
-            if _is_outage(error) or isinstance(error, AuthenticationFailed | SourceReplaced | TakenOver):
+            if _is_outage(error) or isinstance(
+                error, AmbiguousExclusion | AuthenticationFailed | SourceReplaced | TakenOver
+            ):
                 changes.due.update(selection)
                 raise
             self._fail(format_error(error), selection)

@@ -9,7 +9,7 @@ from contextlib import ExitStack, suppress
 from functools import partial
 from typing import NoReturn
 
-from callfs.cli.files.failures import format_error
+from callfs.cli.files.failures import AmbiguousExclusion, format_error
 from callfs.cli.two_way.background import Background, Outcome
 from callfs.cli.two_way.directory import SyncDirectory, tidy
 from callfs.cli.two_way.disk import STATE
@@ -151,7 +151,10 @@ class _Waiter:
         return None if self._inotify is None else self._inotify.failure
 
     def _is_ignored(self, path: str, is_directory: bool) -> bool:
-        return path != STATE and is_excluded(self._context.excludes, path, is_directory)
+        try:
+            return path != STATE and is_excluded(self._context.excludes, path, is_directory)
+        except AmbiguousExclusion:
+            return False  # this runs in the thread of the events; the scan reports it
 
     def wait(self, sync: Pass, pause: float) -> None:
         """Keep the large transfers going until a pass is due, and at least for some seconds."""

@@ -263,19 +263,21 @@ def test_a_name_can_have_a_comma(pattern, name):
 def test_no_command_touches_what_a_list_names(run, files, folder, home):
     files.write(f"{home}/plain/file", b"plain")
     files.write(f"{home}/full/d/cache", b"remote")
-    create(folder / "t", "gone/cache/only")
+    create(folder / "t", "gone/cache/only", "stale")
     create(folder / "s", "file")
     for command in (
         ("sync", "--delete", f":{home}/plain", "t"),
         ("sync", "--delete", "s", f":{home}/full"),
         ("sync", "t", f":{home}/new"),
         ("put", "t", f":{home}/new"),
+        ("put", "t/gone/cache", f":{home}/new"),
         ("get", f":{home}/full", "got"),
+        ("get", f":{home}/full/d/cache", "got"),
         ("sync", "--two-way", "t", f":{home}/both"),
     ):
         assert "'{cache,tmp}'" in run(*command, "--exclude", "cache,tmp", status=2).stderr, command
     assert [each.relative_to(folder).as_posix() for each in folder.rglob("cache")] == ["t/gone/cache"]
-    assert (folder / "t/gone/cache/only").exists()
+    assert [(folder / "t" / each).exists() for each in ("gone/cache/only", "stale")] == [True, True]
     found = run("find", home, "--json", "--name", "{cache,only}").stdout.splitlines()
     assert [json.loads(line)["path"] for line in found] == [f"{home}/full/d/cache"]
 

@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from callfs.cli.files import selection
+from callfs.cli.files.failures import AmbiguousExclusion
 from callfs.cli.files.local_tree import LocalTree
 from callfs.cli.files.remote_tree import RemoteTree
 from callfs.cli.files.selection import Selection
@@ -740,3 +741,11 @@ def test_watching_leaves_the_state_of_a_two_way_sync_alone(site, files, folder):
     assert [path.read_text() for path in kept] == ["mine", "mine"]
     assert sorted(os.listdir(folder / "copy")) == [".callfs-sync", "d", "keep", "out"]
     assert (folder / "copy/out/work").read_text() == "new"
+
+
+def test_a_watch_stops_at_an_entry_that_a_list_was_meant_to_exclude(site):
+    site.write("docs/file")
+    following = site.follow(excludes=["cache,tmp"])
+    site.move("docs", "cache")
+    with pytest.raises(AmbiguousExclusion):
+        following.catch_up()
