@@ -32,6 +32,9 @@ from callfs.metadata.commands import WriteRecords
 from callfs.metadata.decisions.tree import lock_records
 from callfs.model import Principal
 
+_MAX_ROUNDS = 4
+"""The number of times that one admission makes room. Other requests can keep changing its refusal."""
+
 
 class Endings:
     """The state of credentials during one pass. Each is read once."""
@@ -147,7 +150,7 @@ async def make_room(
     is_of_root = of_everyone and refusing_directory(refusal) == paths.ROOT
     # The root's sum includes the uploads of former buckets, if a crash has prevented their removal.
     if is_of_root and await UnfinishedMultipart(context).remove_orphans():
-        return True
+        return True  # the next refusal tells what is still missing
     for upload in await _suspects(context, refusal, principal, of_everyone, superseded):
         is_own = upload.uploader.user == principal.user
         is_reserved = is_new_shared and is_own and upload.is_shared
@@ -186,10 +189,29 @@ async def with_room[R](
     continued_id: str = "",
     is_new_shared: bool = False,
 ) -> R:
-    """Run an admission check, and repeat it if a quota or limit refuses and :func:`make_room` has had an effect."""
-    try:
-        return await admit()
-    except (QuotaExceeded, RateLimited) as refusal:
-        if not await make_room(context, refusal, principal, continued_id, is_new_shared):
-            raise
+    """Run an admission check, and call :func:`make_room` if a quota or limit refuses."""
+    return await admit_making_room(
+        admit, lambda refusal: make_room(context, refusal, principal, continued_id, is_new_shared)
+    )
+
+
+async def admit_making_room[R](
+    admit: Callable[[], Awaitable[R]], remove: Callable[[QuotaExceeded | RateLimited], Awaitable[bool]]
+) -> R:
+    """
+    Run an admission check until it passes, or repeats a refusal for which nothing could be removed.
+
+    Finding nothing to remove does not confirm a refusal, because a parallel request may have just made room.
+
+    :param remove: removes uploads that cause a refusal, and returns whether there were any.
+    """
+    fruitless: list[tuple[str, str, int] | None] = []
+    for _ in range(_MAX_ROUNDS):
+        try:
+            return await admit()
+        except (QuotaExceeded, RateLimited) as refusal:
+            excess = refusal.excess if isinstance(refusal, QuotaExceeded) else None
+            if excess in fruitless:
+                raise
+            fruitless = [] if await remove(refusal) else [excess]
     return await admit()

@@ -111,11 +111,14 @@ class UnfinishedMultipart:
         if bucket_id == ROOT_INODE_ID:
             return path
         if bucket_id not in buckets:
-            found = await self._context.metadata.get_by_id(bucket_id)
-            is_bucket = found is not None and paths.is_reachable(found.path) and paths.depth(found.path) == 1
-            buckets[bucket_id] = found.path if found is not None and is_bucket else None
+            buckets[bucket_id] = await self._bucket_path(bucket_id)
         bucket = buckets[bucket_id]
         return bucket and f"{bucket}/{key_of(path)}"
+
+    async def _bucket_path(self, bucket_id: str) -> str | None:
+        found = await self._context.metadata.get_by_id(bucket_id)
+        is_bucket = found is not None and paths.is_reachable(found.path) and paths.depth(found.path) == 1
+        return found.path if found is not None and is_bucket else None
 
     async def list(self, principal: Principal, of_everyone: bool = False) -> Sequence[OpenUpload]:
         """Return the principal's S3 uploads, oldest first. For an administrator, ``of_everyone`` adds the rest."""
@@ -158,13 +161,14 @@ class UnfinishedMultipart:
 
     async def remove_orphans(self) -> bool:
         """Remove the uploads whose bucket was deleted, replaced or moved into a directory. Return if any were."""
-        has_found = False
-        async for upload in self.scan():
-            if upload.path is None:
-                has_found = True
-                with suppress(NotFound):
-                    await self.abort(upload.id)
-        return has_found
+        uploads, orphans = await self._context.usage.uploads.in_buckets(self._context.metadata), []
+        for bucket_id in uploads.top_levels():
+            if await self._bucket_path(bucket_id) is None:
+                orphans += uploads.within(f"/{bucket_id}")
+        for upload in orphans:
+            with suppress(NotFound):
+                await self.abort(upload.id)
+        return bool(orphans)
 
     async def abort(self, upload_id: str) -> None:
         """Remove any upload, or raise :class:`callfs.errors.NotFound`. No permissions are checked."""

@@ -87,14 +87,19 @@ async def apply_with_usage[R](
         accounts = _expected_accounts(context, command)
     if guard is not None:
         attempt, accounts = partial(_guarded, context, guard, attempt, requester), {*accounts, *guard.accounts}
+    was_refused = False
     for _ in range(_MAX_ATTEMPTS):
         try:
             if not accounts:
                 return cast(R, await attempt(command))
             return cast(R, await _attempt_in_turn(context, cast(_Limited, command), accounts, attempt, requester))
         except QuotaExceeded:
-            if not await _make_room(context, command):
+            if not _may_make_room(command):
                 raise
+            # A parallel request may have just made room, so the first refusal is never final.
+            if not await _make_room(context, cast(CreateFile | PutFile, command)) and was_refused:
+                raise
+            was_refused = True
             continue
         except Conflict as conflict:
             if (needed := conflict.details.get(NEEDED_ACCOUNTS)) is None:
@@ -104,12 +109,16 @@ async def apply_with_usage[R](
     raise Conflict("the quotas of the destination kept changing; try again")
 
 
-async def _make_room(context: FileContext, command: Command[Any]) -> bool:
-    """Abort the abandoned uploads in the way of a refused write. It must not lose the upload that it continues."""
+def _may_make_room(command: Command[Any]) -> bool:
+    """Return whether abandoned uploads make way for a command."""
     if not isinstance(command, CreateFile | PutFile) or isinstance(command, CompleteUpload | KeepUnfinished):
         return False
-    if (principal := command.principal).quota is None:
-        return False
+    return command.principal.quota is not None
+
+
+async def _make_room(context: FileContext, command: CreateFile | PutFile) -> bool:
+    """Abort the abandoned uploads in the way of a refused write. It must not lose the upload that it continues."""
+    principal = command.principal
     # The refusal may come from another process, so the check is repeated here to learn what is missing.
     chain, size = await context.metadata.get_chain(command.path), command.blob.size
     existing = chain[-1] if chain[-1].path == command.path else None

@@ -68,7 +68,9 @@ class UploadIndex[U: Indexed]:
         self._by_tag: dict[bytes, dict[str, U]] = {}
         self._by_uploader: dict[Uploader, dict[str, U]] = {}
         self._by_user: dict[str, dict[str, U]] = {}
-        self._by_key: dict[str | None, dict[str, U]] = {}
+        self._by_top_level: dict[str, dict[str, U]] = {}
+        # By user, then by last key. The user None stands for all users.
+        self._by_key: dict[str | None, dict[str | None, dict[str, U]]] = {}
         # The results of total() for crowded directories, by directory and measure. Each change updates them.
         self._sums: dict[str, dict[Callable[[U], Totals], _Sums]] = {}
 
@@ -95,7 +97,11 @@ class UploadIndex[U: Indexed]:
                 _leave(self._by_tag, tag, old.id)
             _leave(self._by_uploader, old.uploader, old.id)
             _leave(self._by_user, old.uploader.user, old.id)
-            _leave(self._by_key, old.last_key_id, old.id)
+            _leave(self._by_top_level, _top_level(old.place), old.id)
+            for user in (None, old.uploader.user):
+                _leave(self._by_key[user], old.last_key_id, old.id)
+                if not self._by_key[user]:
+                    del self._by_key[user]
             self._update_sums(old, is_added=False)
         if new is not None:
             self._by_id[new.id] = new
@@ -103,7 +109,9 @@ class UploadIndex[U: Indexed]:
                 self._by_tag.setdefault(tag, {})[new.id] = new
             self._by_uploader.setdefault(new.uploader, {})[new.id] = new
             self._by_user.setdefault(new.uploader.user, {})[new.id] = new
-            self._by_key.setdefault(new.last_key_id, {})[new.id] = new
+            self._by_top_level.setdefault(_top_level(new.place), {})[new.id] = new
+            for user in (None, new.uploader.user):
+                self._by_key.setdefault(user, {}).setdefault(new.last_key_id, {})[new.id] = new
             self._update_sums(new, is_added=True)
 
     def _update_sums(self, upload: U, is_added: bool) -> None:
@@ -121,6 +129,10 @@ class UploadIndex[U: Indexed]:
     def of(self, uploader: Uploader) -> list[U]:
         """Return a party's uploads."""
         return list(self._by_uploader.get(uploader, {}).values())
+
+    def top_levels(self) -> list[str]:
+        """Return the distinct first names in the places of the uploads."""
+        return list(self._by_top_level)
 
     def within(self, path: str, user: str | None = None) -> list[U]:
         """Return the uploads at and below a path, of all users or of one."""
@@ -140,8 +152,9 @@ class UploadIndex[U: Indexed]:
         self, path: str, user: str | None, is_abandoned: Callable[[str | None], Awaitable[bool]]
     ) -> list[U]:
         """Like :meth:`within`, but omit the uploads of keys that are not abandoned, if that saves work."""
-        if len(self._candidates(path, user)) > len(self._by_key):
-            ended = [uploads for key_id, uploads in list(self._by_key.items()) if await is_abandoned(key_id)]
+        by_key = self._by_key.get(user, {})
+        if len(self._candidates(path, user)) > len(by_key):
+            ended = [uploads for key_id, uploads in list(by_key.items()) if await is_abandoned(key_id)]
             if sum(map(len, ended)) < len(self._candidates(path, user)):
                 return _matching((each for uploads in ended for each in uploads.values()), path, user)
         return self.within(path, user)
@@ -197,6 +210,10 @@ def _add(sums: _Sums, upload: Indexed, amount: Totals) -> None:
         sums[account] = sums.get(account, NOTHING) + amount
         if sums[account] == NOTHING:
             del sums[account]
+
+
+def _top_level(path: str) -> str:
+    return path[1:].partition("/")[0]
 
 
 def _levels(path: str) -> list[str]:

@@ -7,10 +7,11 @@ from functools import partial
 from unittest.mock import patch
 
 from msgspec.structs import replace
+from twisted.internet.defer import CancelledError, Deferred
 
 from callfs import paths
-from callfs.errors import QuotaExceeded, RateLimited
-from callfs.fs import upload_limits
+from callfs.errors import Conflict, QuotaExceeded, RateLimited
+from callfs.fs import leftovers, quotas, upload_limits
 from callfs.fs.buckets.summary import bucket_usage
 from callfs.fs.erase.destroy import abort_uploads
 from callfs.fs.open_multipart import UnfinishedMultipart
@@ -18,6 +19,7 @@ from callfs.fs.policies import PolicyChange
 from callfs.fs.types import MoveRequest
 from callfs.fs.upload_index import UploadIndex
 from callfs.fs.upload_limits import Uploader
+from callfs.fs.uploads import shared
 from callfs.fs.uploads.reservations import LocalSummary
 from callfs.metadata.buckets.multipart import UploadState
 from callfs.metadata.history.items import UPLOADS
@@ -27,7 +29,7 @@ from callfs.telemetry.metrics import Metrics
 from callfs.tokens import TokenLimits
 from tests.backends.support import make_local
 from tests.fs.test_shared_uploads import body, plan
-from tests.support.engine import ADMIN, ALICE, BOB, DAY_SECONDS, EngineCase, upload
+from tests.support.engine import ADMIN, ALICE, BOB, DAY_SECONDS, EngineCase, started, upload
 
 FEW, MANY = 40, 160
 LARGE = 10**6
@@ -63,6 +65,30 @@ def test_the_sums_follow_every_change():
         }
 
 
+def test_a_refusal_looks_up_only_the_keys_of_its_user():
+    index, asked = UploadIndex(), []
+    for number in range(MANY):
+        index.put(LocalSummary(f"own{number}", Uploader("x", None), "/f", "present", False, 1))
+    for number in range(FEW):
+        index.put(LocalSummary(f"other{number}", Uploader("y", None), "/f", f"key{number}", False, 1))
+    index.put(LocalSummary("left", Uploader("x", None), "/f", "ended", False, 1))
+
+    async def is_abandoned(key_id):
+        asked.append(key_id)
+        return key_id in ("ended", "key0")
+
+    def found(user):
+        uploads = []
+        started(index.maybe_abandoned("/", user, is_abandoned)).addCallback(uploads.extend)
+        return {each.id for each in uploads}
+
+    assert found("x") == {"left"}
+    assert sorted(asked) == ["ended", "present"]
+    assert found(None) == {"left", "other0"}
+    index.discard("left")
+    assert (found("x"), found(None), found("z")) == (set(), {"other0"}, set())
+
+
 class TestCustomers(EngineCase):
     async def make_backend(self):
         (root := self.folder / "root").mkdir()
@@ -90,9 +116,9 @@ class TestCustomers(EngineCase):
     async def begin(self, service, sub, size=10, name="film"):
         return await service.create(self.customer(sub), plan(size, f"/app/{sub}/{name}", sub=sub))
 
-    async def begin_s3(self, name, size=10, bucket="app"):
-        begun = await self.multipart.begin(ALICE, f"/{bucket}/{name}/film", UploadState(), DAY_SECONDS)
-        await self.multipart.put_part(ALICE, begun, 1, *upload(bytes(size)), sys.maxsize, DAY_SECONDS)
+    async def begin_s3(self, name, size=10, bucket="app", principal=ALICE):
+        begun = await self.multipart.begin(principal, f"/{bucket}/{name}/film", UploadState(), DAY_SECONDS)
+        await self.multipart.put_part(principal, begun, 1, *upload(bytes(size)), sys.maxsize, DAY_SECONDS)
         return begun
 
     @contextmanager
@@ -158,7 +184,9 @@ class TestCustomers(EngineCase):
 
     def limit_user(self):
         self.user = replace(ALICE, quota=Quota(bytes=LARGE))
+        self.trust_principals()
 
+    def trust_principals(self):
         async def current(principal):
             return principal
 
@@ -197,13 +225,136 @@ class TestCustomers(EngineCase):
         await self.limit("/app/eve", 20)
         await self.begin_s3("eve", 20)
 
-    async def test_the_uploads_of_a_former_bucket_do_not_fill_the_root(self):
+    async def leave_orphan(self, size=10):
         await self.put("/old/file", b"")
-        await self.limit("/", 20)
-        await self.begin_s3("eve", bucket="old")
+        await self.begin_s3("eve", size, "old")
         with patch.object(UnfinishedMultipart, "remove_orphans"):  # as if the node had crashed
             await self.node.session(ADMIN).move(MoveRequest(source="/old", destination="/app/old"))
+
+    def abandon(self):
+        """Return a principal whose uploads count as abandoned."""
+
+        async def is_abandoned(_, key_id):
+            return key_id == "ended"
+
+        self.trust_principals()
+        self.patch(leftovers.Endings, "is_abandoned", is_abandoned)
+        return replace(self.user, key_id="ended")
+
+    @contextmanager
+    def overtaken(self, owner, name="make_room"):
+        """Let a parallel request with the same refusal make room first."""
+        make_room, results = getattr(owner, name), []
+
+        async def after_another(*args, **options):
+            if not results:
+                results.append(await make_room(*args, **options))
+            return await make_room(*args, **options)
+
+        with patch.object(owner, name, after_another):
+            yield
+        assert results == [True]
+
+    async def test_the_uploads_of_a_former_bucket_do_not_fill_the_root(self):
+        await self.limit("/", 20)
+        await self.leave_orphan()
         await self.begin_s3("eve", 20)
+
+    async def test_a_part_fits_after_another_has_removed_an_orphan(self):
+        await self.limit("/", 20)
+        await self.leave_orphan()
+        with self.overtaken(leftovers):
+            await self.begin_s3("eve", 20)
+
+    async def test_a_part_fits_after_another_has_removed_an_abandoned_upload(self):
+        await self.limit("/app", 20)
+        await self.begin_s3("bob", principal=self.abandon())
+        with self.overtaken(leftovers):
+            await self.begin_s3("eve", 20)
+
+    async def test_a_local_upload_fits_after_another_has_removed_an_abandoned_one(self):
+        await self.limit("/app", 20)
+        uploads = self.node.uploads
+        await uploads.create(self.abandon(), plan(10, "/app/bob/film"))
+        with self.overtaken(uploads, "_make_room"):
+            await uploads.create(ALICE, plan(20, "/app/eve/film"))
+
+    async def test_a_shared_upload_fits_after_another_has_removed_a_superseded_one(self):
+        await self.limit("/app", 20)
+        await self.begin(self.node.shared_uploads, "eve")
+        with self.overtaken(shared):
+            await self.begin(self.node.shared_uploads, "eve", 20)
+
+    async def test_a_commit_fits_after_another_has_removed_an_abandoned_upload(self):
+        self.limit_user()
+
+        async def after_admission():
+            await self.begin_s3("bob", LARGE - 10, principal=self.abandon())
+            yield bytes(20)
+
+        with self.overtaken(quotas):
+            await self.node.session(self.user).write("/app/eve/new", *upload(after_admission()))
+
+    async def check_orphan_and_abandoned(self, orphan_bytes):
+        await self.limit("/", 20)
+        await self.leave_orphan(orphan_bytes)
+        await self.begin_s3("bob", principal=self.abandon())
+        begun = await self.begin_s3("eve", 20)
+        assert [each.id for each in await self.node.buckets.unfinished.list(ADMIN, True)] == [begun.id]
+
+    async def test_an_abandoned_upload_makes_way_after_an_orphan(self):
+        await self.check_orphan_and_abandoned(10)
+
+    async def test_an_abandoned_upload_makes_way_after_an_empty_orphan(self):
+        await self.check_orphan_and_abandoned(0)
+
+    async def test_an_abandoned_upload_makes_way_after_another_part_has_removed_an_orphan(self):
+        with self.overtaken(leftovers):
+            await self.check_orphan_and_abandoned(10)
+
+    async def test_an_abandoned_upload_stays_if_an_orphan_makes_enough_room(self):
+        await self.limit("/", 20)
+        kept = await self.begin_s3("bob", principal=self.abandon())
+        await self.leave_orphan()
+        begun = await self.begin_s3("eve")
+        assert {each.id for each in await self.node.buckets.unfinished.list(ADMIN, True)} == {kept.id, begun.id}
+
+    async def test_parts_that_the_root_refuses(self):
+        await self.limit("/", 10_000)
+
+        async def work():
+            await self.refused(QuotaExceeded, self.begin_s3("eve", 10_000))
+            await abort_uploads(self.node.context, "/app/eve", None)
+
+        await self.check_constant(self.begin_s3, work)
+
+    async def check_late_chunk(self, resume):
+        """A request is cancelled during a write and again during its last sync. Both reach the disk later."""
+        await self.limit("/app", 20)
+        uploads, writing = self.node.uploads, Deferred()
+        growing = await uploads.create(ALICE, plan(1000, "/app/bob/film", deferred=True))
+        content = uploads._open[growing.id].content
+        with patch.object(content, "write", lambda *_: writing.callback(None) or Deferred()):
+            request = started(uploads.receive(ALICE, growing.id, 0, body(bytes(5))))
+            await writing
+            await content.checkpoint()  # lets the request reach its wait
+        with patch.object(content, "checkpoint", Deferred):
+            request.cancel()
+            request.cancel()
+        await self.refused(CancelledError, request)
+        await uploads.remove(ALICE, (await self.begin(uploads, "eve", 20)).id)
+        await content.write(bytes(5))
+        await resume(growing.id)
+        await self.refused(QuotaExceeded, self.begin(uploads, "eve", 16))
+        await self.begin(uploads, "eve", 15)
+
+    async def test_a_query_claims_the_chunk_of_a_cancelled_request(self):
+        await self.check_late_chunk(partial(self.node.uploads.progress, ALICE))
+
+    async def test_a_request_at_an_old_offset_claims_the_chunk_of_a_cancelled_one(self):
+        await self.check_late_chunk(
+            lambda upload_id: self.refused(Conflict, self.node.uploads.receive(ALICE, upload_id, 0, body(b"x")))
+        )
 
     async def test_an_upload_of_unknown_length_claims_what_it_has_received(self):
         await self.limit("/app", 10 * FEW + 20)

@@ -284,7 +284,7 @@ class SharedUploads:
             raise with_unfinished_uploads(error) from None
 
     async def _remove_superseded(self, principal: Principal, new: UploadPlan) -> bool:
-        """Abort the superseded uploads that keep a new one from fitting, and return whether there were any."""
+        """Abort the superseded uploads that keep a new one from fitting, and return whether it may fit now."""
         # Their parts are charged to the user, so the admission may have been refused because of them.
         new = await admit_upload(self._context, replace(principal, quota=None), new)
         check = partial(self._check_quotas, principal, new, 0 if new.deferred else new.length)
@@ -296,8 +296,8 @@ class SharedUploads:
                 await check(superseded)
             except QuotaExceeded:
                 return False  # the refusal names only one of the quotas
-            return await make_room(self._context, refusal, principal, is_new_shared=True, superseded=superseded)
-        return False
+            await make_room(self._context, refusal, principal, is_new_shared=True, superseded=superseded)
+        return True
 
     async def _superseded_by(self, principal: Principal, new: UploadPlan) -> set[str]:
         context, plans = self._context, {}

@@ -8,6 +8,7 @@ unknown, the next request for the upload's offset resolves it. An upload that is
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 
 import msgspec
 from twisted.internet.defer import Deferred
@@ -33,7 +34,7 @@ from callfs.errors import (
     RetryableError,
 )
 from callfs.fs.context import FileContext
-from callfs.fs.leftovers import Claim, Endings, in_the_way, make_room, refusing_directory
+from callfs.fs.leftovers import Claim, Endings, admit_making_room, in_the_way, make_room, refusing_directory
 from callfs.fs.upload_index import UploadIndex, quota_scope
 from callfs.fs.upload_limits import UploadCounts, Uploader
 from callfs.fs.uploads.erased import check_not_erased
@@ -335,18 +336,15 @@ class UnfinishedUploads:
         if self._contents is None:
             raise FileNotFound("a node without a disk cannot stage this upload; PUT the whole file")
         plan = await admit_upload(self.context, principal, plan)
-        try:
-            created = await self._create_within_limits(principal, plan)
-        except (QuotaExceeded, RateLimited) as refusal:
-            # The parts of a concatenation may be from an earlier credential.
-            if plan.is_final:
-                raise
-            has_room = await self._make_room(refusal, principal)
-            if not has_room and isinstance(refusal, QuotaExceeded):
-                has_room = await self._remove_superseded(refusal, principal, plan)
-            if not has_room:
-                raise
-            created = await self._create_within_limits(principal, plan)
+
+        async def remove(refusal: QuotaExceeded | RateLimited) -> bool:
+            if await self._make_room(refusal, principal):
+                return True
+            return isinstance(refusal, QuotaExceeded) and await self._remove_superseded(refusal, principal, plan)
+
+        create = partial(self._create_within_limits, principal, plan)
+        # The parts of a concatenation may be from an earlier credential.
+        created = await (create() if plan.is_final else admit_making_room(create, remove))
         return (
             self._progress(created)
             if plan.length or plan.is_part
@@ -390,13 +388,19 @@ class UnfinishedUploads:
             await check_not_erased(self.context, upload.plan)
 
         async def query() -> Progress:
-            await upload.content.checkpoint()
-            upload.content.start_hashing()
+            await self._catch_up(upload)
             if not upload.is_complete or upload.plan.is_part:
                 return self._progress(upload)
             return await poll_publication(self.context, self._publish_and_wait(principal, upload))
 
         return await upload.lock.run(query)
+
+    async def _catch_up(self, upload: _Upload) -> int:
+        """Sync, claim and start to hash what earlier requests have written, and return the upload's offset."""
+        stored_bytes = await upload.content.checkpoint()
+        self._reindex(upload)  # the last write of a cancelled request can outlast it
+        upload.content.start_hashing()
+        return stored_bytes
 
     async def receive(
         self,
@@ -429,8 +433,7 @@ class UnfinishedUploads:
             return finished
 
         async def add() -> Progress:
-            stored_bytes = await upload.content.checkpoint()
-            upload.content.start_hashing()
+            stored_bytes = await self._catch_up(upload)
             if offset != stored_bytes:
                 raise offset_mismatch(stored_bytes)
             if length is not None and (plan := with_length(upload.plan, length, stored_bytes)) != upload.plan:

@@ -122,6 +122,11 @@ class OpenUploads:
         await self._refresh(metadata)
         return self._shared
 
+    async def in_buckets(self, metadata: IMetadataStore) -> UploadIndex[UploadSummary]:
+        """Like :meth:`shared`, but return the S3 uploads. Their places start with the IDs of their buckets."""
+        await self._refresh(metadata)
+        return self._in_buckets
+
     async def sent_by(self, metadata: IMetadataStore, principal: Principal, is_shared: bool) -> list[Inode]:
         """Read the directories of the shared or S3 uploads that may be a principal's."""
         await self._refresh(metadata)
