@@ -4,6 +4,7 @@ import { call, credential, get, request, urlOf } from "../common/api.js";
 import { confirm } from "../common/dialogs.js";
 import { Store } from "../common/hooks.js";
 import { navigate } from "../common/router.js";
+import { unfinishedWork } from "../common/unfinished.js";
 
 const STORAGE_KEY = "callfs-key";
 // A random ID of the current sign-in. Each tab stores a copy with its key, and so notices a sign-out that it missed.
@@ -72,8 +73,9 @@ function revoking(job) {
 /** Sign out of all tabs. The sign-in page reports a session that the server could not end. */
 export async function signOut() {
   const copies = isSession() ? await get("copies").then(({ items }) => items, () => []) : [];
-  const warning = "A copy is still running, and stops if you sign out. If you only close the tab, it continues.";
-  if (copies.some(({ state }) => state === "running") && !(await confirm("Sign out?", warning, "Sign out"))) return;
+  const warnings = await unfinishedWork();
+  if (copies.some(({ state }) => state === "running")) warnings.push("A copy is still running, and stops if you sign out. If you only close the tab, it continues.");
+  if (warnings.length && !(await confirm("Sign out?", warnings.join(" "), "Sign out"))) return;
   const problems = [];
   await revoking(async () => {
     for (const route of isSession() ? ["session", "login"] : ["session"]) {
