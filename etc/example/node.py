@@ -6,7 +6,7 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -16,8 +16,8 @@ ROOT = "/home/app"
 
 
 @contextmanager
-def running_node(directory: Path, port: int = 0, origin: str = "") -> Iterator[Client]:
-    """Run a node that pages from ``origin`` may use, and yield an administrator's client. Port 0 is any port."""
+def running_node(directory: Path, port: int = 0, origins: Sequence[str] = ()) -> Iterator[Client]:
+    """Run a node that pages from ``origins`` may use, and yield an administrator's client. Port 0 is any port."""
     with socket.create_server(("127.0.0.1", port)) as probe:
         address = f"127.0.0.1:{probe.getsockname()[1]}"
     key = secrets.token_hex()
@@ -26,7 +26,7 @@ def running_node(directory: Path, port: int = 0, origin: str = "") -> Iterator[C
     environment |= {
         "CALLFS_ROOT_USER": "operator",
         "CALLFS_ROOT_PASSWORD": key,
-        "CALLFS_SERVER__CORS_ORIGINS": origin,
+        "CALLFS_SERVER__CORS_ORIGINS": ",".join(origins),
         "CALLFS_SERVER__WORKERS": "1",
         "CALLFS_METRICS__LISTEN_ADDR": "",
         "CALLFS_S3__LISTEN_ADDR": "",

@@ -15,7 +15,8 @@ from node import add_application, running_node
 def run(data: Path, port: int, node_port: int) -> None:
     """Run until one of the processes ends, and then stop the others."""
     data.mkdir(mode=0o700, parents=True, exist_ok=True)
-    with running_node(data, node_port, origin=f"http://127.0.0.1:{port}") as admin, ExitStack() as stack:
+    origins = [f"http://{host}:{port}" for host in ("127.0.0.1", "localhost")]
+    with running_node(data, node_port, origins) as admin, ExitStack() as stack:
         signing_file, manage_file = data / "signing-key", data / "manage-key"
         if not manage_file.exists():
             signing_key, manage_key = add_application(admin)
@@ -25,6 +26,7 @@ def run(data: Path, port: int, node_port: int) -> None:
             "BASE": admin.url,
             "APP_KEY": signing_file.read_text(),
             "MANAGE_KEY": manage_file.read_text(),
+            "DATABASE": str(data / "application.sqlite3"),
             "SESSION_SECRET": secrets.token_hex(),
         }
         for command in (

@@ -5,6 +5,7 @@ import os
 import re
 import signal
 import socket
+import sqlite3
 import subprocess
 import sys
 from contextlib import closing, suppress
@@ -28,7 +29,6 @@ from tests.support.route_table import declared_routes
 from tests.support.waiting import eventually
 
 SHOWS_PDF = True
-ALICE = "/home/app/alice"
 CHUNK = 8 * 1024 * 1024
 LOADED = "[...document.querySelectorAll('#gallery img')].filter(each => each.complete).length"
 RECORD_DELAYS = """
@@ -56,6 +56,9 @@ class Example:
         assert self.process.poll() is None, "the example has ended; 'make test-system' installs what it needs"
         with socket.socket() as probe:
             return probe.connect_ex(("127.0.0.1", self.port)) == 0
+
+    def database(self):
+        return closing(sqlite3.connect(self.data / "application.sqlite3", autocommit=True))
 
     def operator_key(self):
         node = next(pid for pid in process_tree(self.process.pid) if b"\0serve\0" in command_line(pid))
@@ -88,7 +91,8 @@ def files(example):
     with Client(example.node_url, example.key) as client:
         yield client
         with Client(example.node_url, (example.data / "manage-key").read_text()) as manager:
-            manager.erase(ALICE)
+            for each in list(manager.list("/home/app")):
+                manager.erase(each.path)
 
 
 @pytest.fixture
@@ -96,12 +100,34 @@ def page(blank, example, files):
     return sign_up(blank, example, "alice")
 
 
-def sign_up(page, example, name):
-    page.goto(example.url)
+def sign_up(page, example, name, host="127.0.0.1"):
+    """Return the page, with the ID of its customer in ``customer`` and their path in ``directory``."""
+    url = f"http://{host}:{example.port}"
+    page.goto(url)
     page.get_by_label("Name", exact=True).fill(name)
-    page.get_by_role("button", name="Sign up").click()
+    with page.expect_event("load"):
+        page.get_by_role("button", name="Sign up").click()
     expect(page.locator("h1")).to_have_text(f"Gallery of {name}")
+    page.customer = page.evaluate("fetch('/api/session').then((response) => response.json())")
+    page.directory = f"/home/app/{page.customer}"
     return page
+
+
+def call(page, method, route, **query):
+    """Send a request to the back end, as the page would."""
+    return page.request.fetch(f"{page.url}api/{route}", method=method, params={"customer": page.customer, **query})
+
+
+def choose(page, label, name, content_type, content):
+    page.get_by_label(label).set_input_files({"name": name, "mimeType": content_type, "buffer": content})
+
+
+def erase(page):
+    """Press the button, and return the question."""
+    questions = []
+    page.once("dialog", lambda dialog: (questions.append(dialog.message), dialog.accept()))
+    page.get_by_role("button", name="Erase").click()
+    return questions[0]
 
 
 def add(page, file):
@@ -112,13 +138,13 @@ def upload(page, name, content_type, content):
     add(page, {"name": name, "mimeType": content_type, "buffer": content})
 
 
-def gallery_url(page, example):
-    return page.request.get(f"{example.url}/api/gallery").json()["url"]
+def gallery_url(page):
+    return call(page, "GET", "gallery").json()["url"]
 
 
 def test_200_pictures_load_once(page, example, files):
     for number in range(200):
-        files.write(f"{ALICE}/{number}.png", picture(40 + number, 40), content_type="image/png")
+        files.write(f"{page.directory}/{number}.png", picture(40 + number, 40), content_type="image/png")
 
     def visit(cookie):
         """Open a new tab, and return the node's responses by URL."""
@@ -160,7 +186,7 @@ def test_upload_delete_and_upload_again(page, files):
         expect(page.locator("figcaption span")).to_have_text(name)
         page.get_by_role("button", name="Delete").click()
         expect(page.locator("figure")).to_have_count(0)
-    assert len(list(files.history(f"{ALICE}/{name}"))) == 2
+    assert len(list(files.history(f"{page.directory}/{name}"))) == 2
 
 
 @pytest.fixture
@@ -218,7 +244,7 @@ def test_resume_after_a_reload(page, files, film):
     add(page, film)
     expect(page.locator("figure")).to_have_count(1)
     assert seen == [("HEAD", 200, CHUNK), ("PATCH", 204, CHUNK + 1000)]
-    assert files.read(f"{ALICE}/film.mp4") == film.read_bytes()
+    assert files.read(f"{page.directory}/film.mp4") == film.read_bytes()
 
 
 def test_resume_after_an_expired_token(page, example, files, film):
@@ -229,7 +255,7 @@ def test_resume_after_an_expired_token(page, example, files, film):
     held.fulfill(body=json.dumps(jwt.encode(claims, example.key, headers=token["header"])))
     expect(page.locator("figure")).to_have_count(1)
     assert seen[-3:] == [("PATCH", 423, 0), ("HEAD", 200, CHUNK), ("PATCH", 204, CHUNK + 1000)]
-    assert files.read(f"{ALICE}/film.mp4") == film.read_bytes()
+    assert files.read(f"{page.directory}/film.mp4") == film.read_bytes()
 
 
 def test_a_video_plays_and_seeks(page, video):
@@ -246,10 +272,10 @@ def test_a_video_plays_and_seeks(page, video):
 
 
 def test_refusals_are_shown(page, files, film):
-    files.write(f"{ALICE}/a.png", picture(), content_type="image/png")
+    files.write(f"{page.directory}/a.png", picture(), content_type="image/png")
     os.truncate(film, 500_000_001)
     add(page, film)
-    expect(page.locator("#errors")).to_contain_text(re.compile(r"film\.mp4: .*quota"))
+    expect(page.locator("#files .errors")).to_contain_text(re.compile(r"film\.mp4: .*quota"))
     for name, content_type, reason in (
         ("a.png", "image/png", "exists"),
         ("a.svg", "image/svg+xml", "type"),
@@ -257,17 +283,17 @@ def test_refusals_are_shown(page, files, film):
     ):
         page.reload()
         upload(page, name, content_type, b"other")
-        expect(page.locator("#errors")).to_contain_text(reason)
-    assert [(entry.name, entry.size) for entry in files.list(ALICE) if not entry.is_directory] == [
+        expect(page.locator("#files .errors")).to_contain_text(reason)
+    assert [(entry.name, entry.size) for entry in files.list(page.directory) if not entry.is_directory] == [
         ("a.png", len(picture()))
     ]
 
 
 def test_stored_scripts_do_not_run(page, example, files):
-    url = gallery_url(page, example)
+    url = gallery_url(page)
     with page.context.browser.new_page() as tab:
         for number, (content_type, text) in enumerate(ACTIVE.items()):
-            files.write(f"{ALICE}/{number}", text.encode(), content_type=content_type)
+            files.write(f"{page.directory}/{number}", text.encode(), content_type=content_type)
             assert tab.goto(f"{url}{number}").status == 200
             assert tab.evaluate("[document.documentElement.id, origin]") == ["inert", "null"]
 
@@ -281,12 +307,12 @@ def test_a_pdf_can_be_framed(page):
 
 def test_a_customer_reaches_nothing_of_another(page, example, files):
     files.write("/home/app/bob/cv.txt", b"secret")
-    api = f"{example.url}/api"
-    assert page.request.post(f"{api}/upload-token?name=../bob/new.png").status == 400
-    assert page.request.delete(f"{api}/file?name=../bob/cv.txt").status == 400
-    tokens = gallery_url(page, example).split("/")[4], page.request.post(f"{api}/upload-token?name=cv.txt").json()
+    assert call(page, "POST", "upload-token", name="../bob/new.png").status == 400
+    assert call(page, "DELETE", "file", name="../bob/cv.txt").status == 400
+    assert call(page, "DELETE", "file", name="cv.txt", customer="bob").status == 409
+    tokens = gallery_url(page).split("/")[4], call(page, "POST", "upload-token", name="cv.txt").json()
     routes = [route for route in declared_routes() if "{path}" in route.pattern]
-    paths = ("home/app/bob/", "home/app/bob/cv.txt", "home/app/alice/..%2Fbob%2Fcv.txt")
+    paths = ("home/app/bob/", "home/app/bob/cv.txt", f"home/app/{page.customer}/..%2Fbob%2Fcv.txt")
     with closing(http.Client(("127.0.0.1", example.node_port), None)) as client:
         for token, route, path in product(tokens, routes, paths):
             target = re.sub(r"\{\w+\}", "x", route.pattern.replace("{path}", path))
@@ -296,22 +322,24 @@ def test_a_customer_reaches_nothing_of_another(page, example, files):
 
     page.context.clear_cookies()
     for method, route in (("GET", "gallery"), ("POST", "upload-token"), ("DELETE", "file")):
-        assert page.request.fetch(f"{api}/{route}?name=cv.txt", method=method).status == 401
+        assert call(page, method, route, name="cv.txt").status == 401
 
 
 def test_the_worker_resumes_after_a_restart(page, example, files):
     def upload_damaged(name):
-        files.write(f"{ALICE}/{name}", name.encode(), content_type="image/png")
+        files.write(f"{page.directory}/{name}", name.encode(), content_type="image/png")
 
     def wait_for_tag(name):
-        eventually(lambda: files.stat(f"{ALICE}/{name}").tags == {"preview": "none"}, within_seconds=30)
+        eventually(lambda: files.stat(f"{page.directory}/{name}").tags == {"preview": "none"}, within_seconds=30)
 
     upload_damaged("a.png")
     wait_for_tag("a.png")
     page.reload()
     expect(page.locator("figure a")).to_have_text("No preview")
-    files.change(f"{ALICE}/a.png", tags={"preview": None})
-    eventually(lambda: not files.changes(ALICE, (example.data / "cursor").read_text(), rescan=True).changes)
+    files.change(f"{page.directory}/a.png", tags={"preview": None})
+    eventually(
+        lambda: not files.changes(page.directory, (example.data / "cursor").read_text(), rescan=True).changes
+    )
 
     processes = process_tree(example.process.pid)
     (worker,) = [pid for pid in processes if b"worker.py" in command_line(pid)]
@@ -321,7 +349,7 @@ def test_the_worker_resumes_after_a_restart(page, example, files):
     assert example.process.wait(30) != 0
     example.start()
     wait_for_tag("b.png")
-    assert not files.stat(f"{ALICE}/a.png").tags, "the worker started over"
+    assert not files.stat(f"{page.directory}/a.png").tags, "the worker started over"
 
 
 def contents(directory):
@@ -334,28 +362,31 @@ def fill_every_limit(page, example, manager):
     """Use up a customer's unfinished uploads, files and bytes, and overflow their history."""
     with closing(http.Client(("127.0.0.1", example.node_port), None)) as client:
 
-        def token(route):
-            return {"Authorization": "Bearer " + page.request.post(f"{example.url}/api/{route}").json()}
+        def token(route, **query):
+            return {"Authorization": "Bearer " + call(page, "POST", route, **query).json()}
 
         headers = token("avatar-token") | {"Content-Type": "image/png"}
         for _ in range(5):
             assert (
-                client.request("PUT", "/v1/files/home/app/mallory/profile/avatar", bytes(2_900_000), headers).status
+                client.request(
+                    "PUT", f"/v1/files{page.directory}/profile/new-avatar", bytes(2_900_000), headers
+                ).status
                 < 300
             )
         for number in range(101):
-            fields = {"path": f"/home/app/mallory/{number}.png", "filetype": "image/png"}
-            status = tus.create(client, 1000, token(f"upload-token?name={number}.png"), **fields).status
+            fields = {"path": f"{page.directory}/{number}.png", "filetype": "image/png"}
+            status = tus.create(client, 1000, token("upload-token", name=f"{number}.png"), **fields).status
             assert status == 201 if number < 100 else status in (429, 507)
         for number in range(109):
-            manager.write(f"/home/app/mallory/empty-{number}", b"")
+            manager.write(f"{page.directory}/empty-{number}", b"")
         with pytest.raises(QuotaExceeded):
-            manager.write("/home/app/mallory/one-more", b"")
-    eventually(lambda: manager.usage("/home/app/mallory").history.files == 1, within_seconds=30, what="the purge")
+            manager.write(f"{page.directory}/one-more", b"")
+    eventually(lambda: manager.usage(page.directory).history.files == 1, within_seconds=30, what="the purge")
 
 
 def test_a_customer_from_signing_up_to_erasure(blank, example, files, tmp_path):
-    page, avatar = sign_up(blank, example, "eve"), "/home/app/eve/profile/avatar"
+    page = sign_up(blank, example, "eve")
+    avatar = f"{page.directory}/profile/avatar"
     for name, size in (("a", 70), ("b", 90)):
         (tmp_path / f"{name}.png").write_bytes(picture(size, size) + os.urandom(300_000))
     thumbnails = []
@@ -377,11 +408,13 @@ def test_a_customer_from_signing_up_to_erasure(blank, example, files, tmp_path):
     assert (started.value.suggested_filename, started.value.path().read_bytes()) == (name, report)
 
     with Client(example.node_url, (example.data / "manage-key").read_text()) as manager:
-        manager.mkdir("/home/app/mallory")  # once it is in use, a lower limit has a day of grace
-        manager.set_policy("/home/app/mallory", quota={"bytes": 3_000_000, "files": 110})
+        with example.database() as database:
+            database.execute("INSERT INTO customers (id, name) VALUES ('m-1', 'mallory')")
+        manager.mkdir("/home/app/m-1")  # once it is in use, a lower limit has a day of grace
+        manager.set_policy("/home/app/m-1", quota={"bytes": 3_000_000, "files": 110})
         with page.context.browser.new_page() as other:
             fill_every_limit(sign_up(other, example, "mallory"), example, manager)
-        assert manager.usage("/home/app/eve").history.files == 2
+        assert manager.usage(page.directory).history.files == 2
     film = tmp_path / "film.mp4"
     film.write_bytes(os.urandom(CHUNK + 1000))
     upload_first_chunk(page, film)
@@ -390,13 +423,79 @@ def test_a_customer_from_signing_up_to_erasure(blank, example, files, tmp_path):
     markers += [(tmp_path / f"{name}.png").read_bytes()[-64:] for name in "ab"]
     stored = contents(example.data / "node")
     assert [any(marker in each for each in stored) for marker in markers] == [True] * len(markers)
-    page.once("dialog", lambda dialog: dialog.accept())
-    page.get_by_role("button", name="Erase").click()
+    erase(page)
     expect(page.locator("main")).to_have_text("Erased.")
     stored = contents(example.data / "node")
     assert not any(marker in each for each in stored for marker in markers)
-    assert page.request.post(f"{example.url}/api/avatar-token").status == 401
-    assert files.usage("/home/app/mallory").files == 110
+    assert call(page, "POST", "avatar-token").status == 401
+    assert files.usage("/home/app/m-1").files == 110
+
+
+def test_an_old_tab_does_not_act_for_the_next_customer(page, example, files):
+    files.write(f"{page.directory}/a.png", picture(), content_type="image/png")
+    page.reload()
+    expect(page.locator("figure")).to_have_count(1)
+    with page.context.new_page() as tab:
+        dans = f"{sign_up(tab, example, 'dan').directory}/a.png"
+    files.write(dans, picture(), content_type="image/png")
+    assert erase(page).startswith("Erase alice and")
+    expect(page.locator("#account .errors")).to_contain_text("Another customer has signed in")
+    page.get_by_role("button", name="Delete").click()
+    expect(page.locator("#files .errors")).to_contain_text("Another customer has signed in")
+    choose(page, "New attachment", "mine.txt", "text/plain", b"private")
+    expect(page.locator("#documents .errors")).to_contain_text("Another customer has signed in")
+    expect(page.locator("h1")).to_have_text("Gallery of alice")
+    assert (files.exists(dans), files.exists(f"{page.directory}/a.png")) == (True, True)
+
+
+def test_an_erased_customer_reaches_nothing_of_a_namesake(page, example, files):
+    url, old = gallery_url(page), page.directory
+    late_upload = call(page, "POST", "attachment", name="late").json()["url"]
+    erase(page)
+    expect(page.locator("main")).to_have_text("Erased.")
+    with page.context.browser.new_page() as other:
+        new = sign_up(other, example, "alice").directory
+    files.write(f"{new}/cv.txt", b"secret")
+    assert page.request.get(f"{url}cv.txt").status == 404
+    assert page.request.put(late_upload, data=b"late").ok
+    assert call(page, "GET", "gallery").status == 401
+
+    example.close()
+    with example.database() as database:
+        database.execute("UPDATE customers SET closed_at = closed_at - 3601")
+    example.start()
+    eventually(lambda: not files.exists(old), what="the second erasure")
+    assert files.read(f"{new}/cv.txt") == b"secret"
+
+
+def test_an_attachment_whose_response_is_lost_can_be_deleted(page, example, files):
+    def lose_response(route):
+        route.fetch()
+        route.abort()
+
+    page.route(f"{example.node_url}/**/attachments/*", lose_response)
+    choose(page, "New attachment", "report.txt", "text/plain", b"text")
+    expect(page.locator("#documents .errors")).to_contain_text("report.txt: the connection was lost")
+    expect(page.get_by_text("the connection was lost")).to_be_in_viewport()
+    page.get_by_role("listitem").filter(has_text="report.txt").get_by_role("button", name="Delete").click()
+    expect(page.locator("#attachments li")).to_have_count(0)
+    assert not list(files.list(f"{page.directory}/attachments"))
+
+
+def test_an_undecodable_picture_does_not_replace_the_avatar(page, files, tmp_path):
+    (good := tmp_path / "good.png").write_bytes(picture(70, 70))
+    for _ in range(2):  # the second time, Uppy remembers the file
+        with page.expect_response("**/api/avatar?*") as used:
+            page.get_by_label("New avatar").set_input_files(good)
+        assert used.value.ok
+    choose(page, "New avatar", "bad.png", "image/png", b"no picture")
+    expect(page.locator("#profile .errors")).to_contain_text("Your avatar is unchanged")
+    assert [files.read(each.path) for each in files.list(f"{page.directory}/profile")] == [good.read_bytes()]
+
+
+def test_localhost(blank, example, files):
+    upload(sign_up(blank, example, "alice", "localhost"), "a.png", "image/png", picture(50, 50))
+    expect(blank.locator("#gallery img")).to_have_js_property("naturalWidth", 50)
 
 
 def test_the_fixture(needs_tools, tmp_path):
