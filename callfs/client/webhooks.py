@@ -22,6 +22,7 @@ class Webhook:
     :ivar state: ``active``, ``failing`` or ``disabled``.
     :ivar backlog: the number of undelivered changes. A large number is an upper bound.
     :ivar last_error: the reason why the last attempt failed, or ``None`` if it succeeded.
+    :ivar last_delivered_at: when the receiver last accepted a message other than a test, if that is known.
     :ivar secret: the signing secret. It is known only for a webhook that was just added.
     """
 
@@ -33,6 +34,7 @@ class Webhook:
     state: str
     backlog: int
     last_error: str | None
+    last_delivered_at: datetime | None = None
     secret: str | None = field(default=None, repr=False)
 
 
@@ -75,6 +77,7 @@ def parse_webhook(item: Mapping[str, Any]) -> Webhook:
         state=item["state"],
         backlog=item["backlog"],
         last_error=item["last_error"],
+        last_delivered_at=item["last_delivered_at"] and datetime.fromisoformat(item["last_delivered_at"]),
         secret=item.get("secret"),
     )
 

@@ -141,12 +141,13 @@ class Delivery:
                     partial(context.sender.send_change, hook, event), event.change.at, event.cursor
                 )
             if not page.events and str(cursor) != progress.cursor:
-                progress = await self._save(Progress(str(cursor)))
+                progress = await self._save(progress.advanced_to(str(cursor)))
 
     async def _begin_reset(self) -> Progress:
         # Take the cursor before the receiver lists the directory, so that no change falls between the two.
         cursor = await latest_cursor(self._context.metadata)
-        progress = await self._save(Progress(str(cursor), reset_at=self._context.now()))
+        previous = Progress(str(cursor)) if self._progress is None else self._progress.value
+        progress = await self._save(replace(previous.advanced_to(str(cursor)), reset_at=self._context.now()))
         _log.warn(
             "webhook {webhook} may have missed changes, so its receiver gets a reset message",
             event="webhook_reset",
@@ -170,12 +171,13 @@ class Delivery:
                 break
             # A test can succeed on another node, whose settings or network differ.
             error = f"{outcome.error} (sent by {context.instance_id})"
+            failed = replace(progress, error=error, failing_since=progress.failing_since or context.now())
             if outcome.status == HTTPStatus.GONE:
-                await self._save(replace(progress, error=error), disable=True)
+                await self._save(failed, disable=True)
                 _log.warn("webhook {webhook} was disabled by its receiver", event="webhook_disabled", webhook=name)
                 raise CancelledError
-            if error != progress.error:
-                await self._save(replace(progress, error=error))
+            if failed != progress:
+                await self._save(failed)
                 _log.warn(
                     "webhook {webhook} failed and will be retried: {reason}",
                     event="webhook_failed",
@@ -187,7 +189,7 @@ class Delivery:
         if progress.error is not None:
             _log.info("webhook {webhook} works again", event="webhook_recovered", webhook=name)
         self.backlog -= 1
-        return await self._save(Progress(str(cursor)))
+        return await self._save(Progress(str(cursor), delivered_at=context.now()))
 
     async def _save(self, progress: Progress, disable: bool = False) -> Progress:
         hook, name = self.hook, self.hook.name

@@ -57,6 +57,7 @@ groups:
         #   sync_behind      A copy from another site lags or cannot be completed. Only directories with firm
         #                    retention and the syncs of administrators count.
         #   tiering_paused   Space is short, but files cannot be moved to S3 early.
+        #   webhook          A webhook has failed for 15 minutes, or its receiver has disabled it.
         #   witness_*        The witness in a backend cannot be read or written.
         #   lost_purge       History was purged within the last three days, because its content was lost.
         #   *_nearly_full    Protected history has nearly filled what the prefix names: disk or metadata.

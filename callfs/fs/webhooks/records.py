@@ -35,11 +35,19 @@ class Progress(msgspec.Struct, frozen=True):
     :param cursor: every change up to this cursor has been delivered. Unrelated changes advance it periodically.
     :param error: why the last attempt failed, or ``None`` if it succeeded.
     :param reset_at: the time of a ``reset`` message that must be delivered before the next change.
+    :param delivered_at: when the receiver last accepted a message other than a test.
+    :param failing_since: the first failure of the current message. It is ``None`` without an error.
     """
 
     cursor: str
     error: str | None = None
     reset_at: int | None = None
+    delivered_at: int | None = None
+    failing_since: int | None = None
+
+    def advanced_to(self, cursor: str) -> Progress:
+        """Return the progress at another cursor, at which no message has been tried yet."""
+        return Progress(cursor, delivered_at=self.delivered_at)
 
 
 HOOKS = RecordKind("hook", Hook)

@@ -35,11 +35,13 @@ class HookStatus:
 
     :param backlog: the number of undelivered messages. Beyond a few pages, every entry of the feed counts as one.
     :param error: why the last attempt failed, or ``None`` if it succeeded.
+    :param delivered_at: when the receiver last accepted a message other than a test.
     """
 
     hook: Hook
     backlog: int = 0
     error: str | None = None
+    delivered_at: int | None = None
 
 
 class Webhooks:
@@ -146,7 +148,8 @@ class Webhooks:
             )
         event = await self._next_event(hook.path, Cursor.parse(progress.value.cursor))
         kind, path, cursor = event.kind, event.path, event.cursor
-        writes = stored.replace(replace(hook, revision=hook.revision + 1)), progress.replace(Progress(str(cursor)))
+        skipped = progress.value.advanced_to(str(cursor))
+        writes = stored.replace(replace(hook, revision=hook.revision + 1)), progress.replace(skipped)
         try:
             await self._metadata.apply(write(self._now(), hook_id, *writes))
         except Conflict:
@@ -192,7 +195,7 @@ class Webhooks:
             backlog = await self._count(hook.path, Cursor.parse(progress.cursor)) + (progress.reset_at is not None)
         except CursorExpired:
             backlog = 1
-        return HookStatus(hook, backlog, progress.error)
+        return HookStatus(hook, backlog, progress.error, progress.delivered_at)
 
     async def _count(self, path: str, cursor: Cursor) -> int:
         count = 0

@@ -32,6 +32,8 @@ the daemon is down, the commands run the checks of the machine in their own proc
 - ``overload``: the alarms about lasting queues and repeated refusals of requests
 - ``acknowledgments``: ends the alarms about past events
 - ``sync_targets``: the lag of the directories that ``callfs sync --watch`` keeps up to date
+- ``webhooks``: the webhooks that do not deliver
 - ``redundancy``: the findings of a redundancy assessment
+- ``file_names``: names the files that are lost or unreadable
 - ``inspector``: runs all checks for the whole cluster, lists its nodes, and repeats the checks for the metrics
 """

@@ -29,6 +29,7 @@ from callfs.jobs.health.backup_node import backups_stopped, remember_backup_node
 from callfs.jobs.health.backups import check_backups, covering
 from callfs.jobs.health.coverage import BucketUse
 from callfs.jobs.health.early_purges import check_early_purges
+from callfs.jobs.health.file_names import with_file_names
 from callfs.jobs.health.last_backup import LastBackup
 from callfs.jobs.health.overload import TooManyConnections, refuses_connections
 from callfs.jobs.health.planned import excuse_catch_up, excuse_stop
@@ -47,6 +48,7 @@ from callfs.jobs.health.store import (
 )
 from callfs.jobs.health.stored_backups import read_stored_backups
 from callfs.jobs.health.sync_targets import check_sync_targets
+from callfs.jobs.health.webhooks import check_webhooks
 from callfs.jobs.maintenance.bucket_sweep import read_sweep_alarm
 from callfs.jobs.redundancy.description import describe, describe_nodes
 from callfs.jobs.redundancy.safe_stop import Reservation, read_reservation
@@ -362,6 +364,7 @@ class Inspector:
         found += await check_refusals(context) + await check_coming_refusals(context)
         found += await check_refused_changes(context.metadata)
         found += await check_sync_targets(context)
+        found += await check_webhooks(context.metadata, context.now())
         if stored := await read_stored_backups(context.metadata):
             self._stored_backups = stored
         found += await check_rewind(context.metadata, S3_BACKEND in context.backends)
@@ -385,6 +388,7 @@ class Inspector:
             seen.reservation = held.value
         found = [*redundancy.explain_files(described), *status.cluster_findings()]
         found = await with_copy_advice(self._context.metadata, found)
+        found = [await with_file_names(self._context, status.survey, each) for each in found]
         found += redundancy.check_gaps(status.survey.gaps())
         found += redundancy.check_topology(described) or _check_single_copies(status)
         return [

@@ -35,6 +35,7 @@ class Webhook(Struct):
     :param url: the receiver's URL, with any password masked.
     :param backlog: the number of undelivered changes. A large number is an upper bound.
     :param last_error: why the last attempt failed, if it did.
+    :param last_delivered_at: when the receiver last accepted a message other than a test, if that is known.
     """
 
     id: str
@@ -45,6 +46,7 @@ class Webhook(Struct):
     state: Literal["active", "failing", "disabled"]
     backlog: Count
     last_error: str | None
+    last_delivered_at: DateTime | None
 
 
 class NewWebhook(Webhook):
@@ -163,4 +165,5 @@ def _describe(status: HookStatus) -> Webhook:
         state="disabled" if hook.is_disabled else "active" if status.error is None else "failing",
         backlog=status.backlog,
         last_error=status.error,
+        last_delivered_at=None if status.delivered_at is None else rfc3339(status.delivered_at),
     )
