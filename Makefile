@@ -137,10 +137,10 @@ servers:
 
 .PHONY: programs traces
 
-# The editors, copy tools and libraries that only the full tier runs.
+# The editors, copy tools, libraries and browser that only the full tier runs.
 programs: servers
 	@etc/dev/require emacs-nox:emacs libreoffice-writer-nogui:soffice perl logrotate libglib2.0-bin:gio \
-	  gvfs-backends:/usr/libexec/gvfsd-sftp dbus:dbus-run-session \
+	  gvfs-backends:/usr/libexec/gvfsd-sftp dbus:dbus-run-session firefox-esr \
 	  default-jdk-headless:javac libjsch-java:/usr/share/java/jsch.jar
 
 traces: programs $(VENV)/.dev-installed ## record the requests of real programs for the workday model; needs root: [ONLY=vim]
