@@ -15,7 +15,7 @@ from callfs.client import Client
 from callfs.ssh_keys import fingerprint
 from tests.acceptance.conftest import ROOMY_LIMITS
 from tests.support.accessibility import assert_accessible
-from tests.support.browser import PHONE, button, dialog, enter_key, entry, sign_in, visit, wait_for
+from tests.support.browser import PHONE, button, dialog, enter_key, entry, sign_in, visit, wait_for, window
 from tests.support.daemon import Daemon
 from tests.support.http import Client as HttpClient
 from tests.support.ports import free_port
@@ -210,6 +210,49 @@ def test_provider(page, node, admin):
     expect(dialog(page)).to_contain_text("Key created")
 
 
+def test_the_groups_of_the_provider(browser, page, node, admin):
+    def sign_in_with(groups):
+        claims = {"preferred_username": "gil", "groups": groups}
+        assert page.request.put(f"{node.settings['auth']['oidc']['issuer']}/users/g-1", data=claims).ok
+        page.click("text=Sign in with Example ID")
+        page.locator("input[name=sub]:visible").fill("g-1")
+        page.keyboard.press("Enter")
+        expect(page.locator("#account")).to_have_text("gil")
+
+    admin.write("/ledger/2026.txt", b"numbers")
+    admin.set_grants("/ledger", {"group:oidc:finance": "write"})
+    page.goto(node.origin)
+    sign_in_with(["finance", "Sales Team/EU"])
+    page.locator("#menu").get_by_role("link", name="ledger").click()
+    entry(page, "2026.txt").wait_for()
+    page.click("#account")
+    expect(page.locator("main")).to_contain_text("oidc:Sales Team/EU, oidc:finance")
+    button(page, "New API key").click()
+    dialog(page).get_by_label("Folder").fill("/ledger")
+    button(page, "Create").click()
+    expect(page.get_by_role("dialog", name="Key created")).to_contain_text("Can edit in /ledger")
+    button(dialog(page), "Close").click()
+
+    with window(browser) as console:
+        sign_in(console, node.origin, node.keys["carol"], "admin/groups")
+        group = console.get_by_role("row").filter(has_text="oidc:finance")
+        expect(group.get_by_role("button")).to_have_text(["Members"])
+        button(group, "Members").click()
+        expect(dialog(console).get_by_role("table")).to_contain_text("gil")
+        expect(dialog(console).get_by_role("button")).to_have_text(["Close"])
+        console.goto(f"{node.origin}/#admin/users")
+        button(console.get_by_role("row").filter(has_text="gil"), "Edit").click()
+        dialog(console).get_by_label("Maximum size").fill("1 GB")
+        button(dialog(console), "Save").click()
+        expect(console.get_by_role("row").filter(has_text="of 1 GB")).to_contain_text("oidc:finance")
+
+    page.click("#sign-out")
+    sign_in_with(["Sales Team/EU"])
+    page.click("#account")
+    expect(page.get_by_role("table", name="Keys")).to_contain_text("/ledger does not exist, or you cannot open it")
+    expect(page.locator("#menu")).not_to_contain_text("ledger")
+
+
 def test_usage_and_quota(page, node, admin):
     key = admin.add_user("frank", quota={"bytes": 10_000, "files": 5}).key
     with Client(node.origin, key) as frank:
@@ -281,7 +324,10 @@ def test_s3_key(page, node, admin, tmp_path):
 def test_ssh_key(page, node, admin):
     """A key is pasted or read from a file, and nothing that may be a secret is sent."""
     pasted, saved, sent = public_line("<b>laptop</b>"), public_line("Jörg"), []
-    sign_in(page, node.origin, admin.add_user("hana").key, "account")
+    key = admin.add_user("hana").key
+    admin.mkdir("/scans")
+    admin.set_grants("/scans", {"user:hana": "write"})
+    sign_in(page, node.origin, key, "account")
     page.on("request", lambda request: request.url.endswith("/v1/keys") and sent.append(request.post_data_json))
 
     def choose(content):

@@ -221,7 +221,7 @@ def test_webhooks(blank, start_daemon):
 
         receiver.status = 500
         button(blank, "Test").click()
-        expect(row(blank, receiver.url).get_by_role("alert")).to_contain_text("Not delivered")
+        expect(row(blank, receiver.url)).to_contain_text("Test failed")
         receiver.status = 410
         node.client("carol").stored("/docs/file")
         wait_for_state("disabled", 1)

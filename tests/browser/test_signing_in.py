@@ -67,6 +67,26 @@ def test_an_invitation(browser, blank, daemon, admin):
     assert second.rpartition(".")[2] not in daemon.log_text()
 
 
+def test_an_invitation_ends_the_session_of_another_user(blank, daemon, admin):
+    for user in ("max", "nia"):
+        admin.add_user(user)
+    admin.set_password("max", PASSWORD)
+    visit(blank, daemon.origin)
+    enter_password(blank, "max")
+    expect(blank.locator("#account")).to_have_text("max")
+    page = blank.context.new_page()
+    visit(page, f"{daemon.origin}/#{urlsplit(admin.invite('nia').url).fragment}")
+    expect(page.locator("main")).to_contain_text("This invitation is for nia, but max is signed in here")
+    assert_accessible_at_both_widths(page)
+    assert len(admin.sessions("max")) == 1
+    button(page, "Sign out and continue").click()
+    for label in ("New password", "Repeat it"):
+        page.get_by_label(label).fill(PASSWORD)
+    page.keyboard.press("Enter")
+    expect(page.locator("#account")).to_have_text("nia")
+    assert not admin.sessions("max")
+
+
 def test_a_user_with_a_password_and_a_step_that_fails(blank, daemon, admin):
     admin.add_to_group("jons")
     admin.add_user("joy", admin=True)
@@ -80,9 +100,22 @@ def test_a_user_with_a_password_and_a_step_that_fails(blank, daemon, admin):
     dialog(blank).get_by_label("jons").check()
     dialog(blank).get_by_label("Add to a new group").fill("not a name")
     button(blank, "Add").click()
+    expect(dialog(blank).get_by_role("alert")).to_contain_text("A group's name can have only")
+    assert "jon" not in [each.id for each in admin.users()]
+    dialog(blank).get_by_label("Add to a new group").fill("refused")
+    refusal = {"code": "BAD_REQUEST", "message": "not now"}
+    blank.route(
+        "**/v1/groups",
+        lambda route: (
+            route.fulfill(status=400, json=refusal)
+            if "refused" in (route.request.post_data or "")
+            else route.fallback()
+        ),
+    )
+    button(blank, "Add").click()
     blank.get_by_label("Your password").fill(PASSWORD)
     button(blank, "Confirm").click()
-    expect(blank.get_by_role("alert")).to_contain_text("Group not a name: a group name must be")
+    expect(blank.get_by_role("alert")).to_contain_text("Group refused: not now")
     assert admin.account("jon").groups == ["jons"]
     assert admin.sign_in("jon", PASSWORD)
 
@@ -146,6 +179,14 @@ def test_a_second_factor(browser, blank, daemon, admin):
     page.get_by_label("Current password").fill("the second one")
     submit(page, "Create")
     codes = page.get_by_role("textbox", name="Recovery codes").input_value().split()
+    page.go_back()
+    expect(page.locator("main")).not_to_contain_text("My account")
+    page.go_forward()
+    expect(page.locator("main")).to_contain_text("My account")
+    page.keyboard.press("Escape")
+    button(dialog(page), "Close").click()
+    expect(dialog(page)).to_contain_text("Close the recovery codes?")
+    submit(page, "Cancel")
     submit(page, "Done")
     expect(page.get_by_text("10 recovery codes left")).to_be_visible()
 

@@ -1,16 +1,19 @@
 // Devices: creates a key for a phone or a computer, and shows what to enter there.
 
 import { BASE_URL, call, get } from "../common/api.js";
-import { showDialog, showForm } from "../common/dialogs.js";
+import { showForm } from "../common/dialogs.js";
 import { useLoad, useTitle } from "../common/hooks.js";
 import { cleanPath, nameOf } from "../common/paths.js";
 import { html, useState } from "../common/preact.js";
 import { Action, Copyable, Field } from "../common/widgets.js";
 import { stat } from "../files/stat.js";
+import { LEVELS } from "../sharing/access.js";
 import { withConfirmation } from "./confirmation.js";
 import { WebdavSettings } from "./device-settings.js";
+import { KeyAccess, lowerLevel } from "./key-access.js";
 import { KeyTable, lifetimeField, shellQuote } from "./keys.js";
 import { QrCode } from "./qr-code.js";
+import { showOnce } from "./secrets.js";
 import { isLimited } from "./session.js";
 
 /** @typedef {{user: string, is_admin: boolean, is_restricted: boolean, level: string, path: string}} Me */
@@ -43,11 +46,13 @@ function AddressWarning({ url }) {
  * @param {Me} me
  */
 async function folderChoices(me) {
-  /** @type {{items: {path: string}[]}} */
+  /** @type {{items: {path: string, level: string}[]}} */
   const { items } = await get("shared");
   const paths = items.map(({ path }) => path);
   const home = `/home/${me.user}`;
-  const choices = paths.filter((path) => path !== home && path !== "/").map((path) => [path, path]);
+  const choices = items
+    .filter(({ path }) => path !== home && path !== "/")
+    .map(({ path, level }) => [path, lowerLevel(level, "write") === "write" ? path : `${path} (${LEVELS[level].toLowerCase()})`]);
   if (paths.includes(home)) choices.unshift([home, "My home folder"]);
   return [...choices, [ANOTHER_FOLDER, "Another folder…"], ["/", me.is_admin ? "All files of all users" : "All folders that I can open"]];
 }
@@ -107,10 +112,12 @@ function SyncCommands({ url, user, path }) {
  * @param {Device} device
  * @param {string} url
  */
-function showSettings({ label, user, key, path, settings }, url) {
+function showSettings(device, url) {
+  const { label, user, key, path, settings } = device;
   /** @param {() => void} close */
   const content = (close) => html`
     <p>Enter these values on the device now, because the key cannot be shown again.</p>
+    <p class="key-access"><${KeyAccess} apiKey=${device} /></p>
     <div class="device-settings">
       <div><${WebdavSettings} address=${settings.webdav} user=${user} password=${key} /></div>
       <div>
@@ -127,7 +134,7 @@ function showSettings({ label, user, key, path, settings }, url) {
     ${settings.webdav.startsWith("https:") && html`<p class="hint">If the server's certificate is self-signed, get it from the administrator and install it on the device first.</p>`}
     <p class="buttons"><button class="main" onClick=${() => close()}>Done</button></p>
   `;
-  return showDialog(`Connect ${label}`, content, { class: "device" });
+  return showOnce(`Connect ${label}`, content, { class: "device" });
 }
 
 /**

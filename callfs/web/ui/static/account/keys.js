@@ -10,7 +10,9 @@ import { Action, Check, Copyable, Field, Loaded, Problem, Table, useJob, VERBATI
 import { undoChanges } from "../files/rollback.js";
 import { LEVELS } from "../sharing/access.js";
 import { withConfirmation } from "./confirmation.js";
+import { confirmFolder, KeyAccess } from "./key-access.js";
 import { revoked } from "./revocation.js";
+import { showOnce } from "./secrets.js";
 
 const DAY = 86_400;
 const LIFETIMES = [["", "never"], [DAY, "in 1 day"], [30 * DAY, "in 30 days"], [365 * DAY, "in 1 year"]];
@@ -49,7 +51,10 @@ const limitFields = (labelPlaceholder) => html`
   ${lifetimeField()}
 `;
 
-const postKey = ({ lifetime, ...fields }) => withConfirmation(() => call("POST", "keys", { ...fields, expiry_seconds: Number(lifetime) || null }));
+async function postKey({ lifetime, ...fields }) {
+  await confirmFolder(fields.path.replace(/^\/*/, "/"), "The key reaches no files");
+  return withConfirmation(() => call("POST", "keys", { ...fields, expiry_seconds: Number(lifetime) || null }));
+}
 
 /** Throw unless a text looks like an SSH public key, so that no secret is sent by mistake. The server checks the rest. */
 function checkPublicKey(text) {
@@ -107,12 +112,6 @@ function identityOf({ id, access_key_id: accessKey, ssh_fingerprint: fingerprint
   return accessKey ? `S3 key ${accessKey}` : `API key ${id}`;
 }
 
-/** Describe the limits of a key, which never has more access than its user. */
-function accessOf({ level, path }) {
-  if (path !== "/") return `${LEVELS[level]} in ${path}`;
-  return level === "manage" ? "Same as the account" : `${LEVELS[level]} where the account can`;
-}
-
 /** The server records a key's use once per hour. */
 function expiryOf({ expires_at: end, previous_expires_at: previousEnd }) {
   const isRotating = previousEnd && new Date(previousEnd) > new Date();
@@ -132,13 +131,14 @@ async function createKey(user, isS3, endpoints, onCreated) {
   onCreated();
   const content = () => html`
     <p>Copy the key now, because it cannot be shown again.</p>
+    <p class="key-access"><${KeyAccess} apiKey=${created} /></p>
     ${settingsOf(created, endpoints).map(([label, text]) => html`<${Copyable} label=${label} text=${text} />`)}
   `;
-  await showDialog("Key created", content, { class: "wide" });
+  await showOnce("Key created", content, { class: "wide" });
 }
 
 /** The keys that `useLoad` has put in `result`, each with a button that revokes it. */
-export function KeyTable({ me, result }) {
+export function KeyTable({ me, result, isDisabled = false }) {
   async function revoke({ id, user, label, level }) {
     const text = id === me.key_id ? "You are signed in with this key, and will be signed out." : "Programs that use it lose access.";
     const fields = html`
@@ -152,7 +152,7 @@ export function KeyTable({ me, result }) {
   }
   const columns = [
     ["Key", (key) => html`${key.label || "No label"}<small>${identityOf(key)}</small>`],
-    ["Access", accessOf],
+    ["Access", (key) => html`<${KeyAccess} apiKey=${key} isDisabled=${isDisabled} />`],
     ["Created", (key) => dateText(key.created_at)],
     ["Last used", lastUseOf],
     ["Expires", expiryOf],
@@ -163,7 +163,7 @@ export function KeyTable({ me, result }) {
 }
 
 /** The keys of a user. `me` is who is signed in, and `heading` is the element of the title. */
-export function Keys({ me, user = me.user, heading = "h2" }) {
+export function Keys({ me, user = me.user, heading = "h2", isDisabled = false }) {
   const result = useLoad((signal) => get(urlOf("", { user }, "keys"), signal), [revoked.use()]);
   const endpoints = useLoad((signal) => get("endpoints", signal));
   const buttons = (urls) => html`
@@ -176,6 +176,6 @@ export function Keys({ me, user = me.user, heading = "h2" }) {
   `;
   return html`
     <div class="heading"><${heading}>Keys<//><${Loaded} result=${endpoints}>${buttons}<//></div>
-    <${KeyTable} me=${me} result=${result} />
+    <${KeyTable} me=${me} result=${result} isDisabled=${isDisabled} />
   `;
 }

@@ -1,7 +1,7 @@
 // Sets up and turns off the second factor, and shows its recovery codes.
 
 import { call } from "../common/api.js";
-import { showDialog, showForm } from "../common/dialogs.js";
+import { confirm, showDialog, showForm } from "../common/dialogs.js";
 import { countText } from "../common/format.js";
 import { html } from "../common/preact.js";
 import { notify } from "../common/toasts.js";
@@ -9,6 +9,7 @@ import { Action, Copyable, Field, Form } from "../common/widgets.js";
 import { withConfirmation } from "./confirmation.js";
 import { QrCode } from "./qr-code.js";
 import { RevocationFields, revokeChosen } from "./revocation.js";
+import { showOnce } from "./secrets.js";
 import { replacingSession } from "./session.js";
 
 const ROUTE = "me/second-factor";
@@ -18,14 +19,15 @@ const passwordField = () => html`<${Field} label="Current password" name="curren
 function showRecoveryCodes(user, codes) {
   const text = codes.join("\n");
   const file = `data:text/plain;charset=utf-8,${encodeURIComponent(`CallFS recovery codes for ${user} at ${location.host}\n\n${text}\n`)}`;
-  return showDialog("Save your recovery codes", (close) => html`
+  const mayDismiss = () => confirm("Close the recovery codes?", "They cannot be shown again. Without them, a lost phone locks you out.", "Close them");
+  return showOnce("Save your recovery codes", (close) => html`
     <p>If you lose your phone, each of these codes signs you in once, together with your password. They cannot be shown again.</p>
     <${Copyable} label="Recovery codes" text=${text} />
     <p class="buttons">
       <a class="button" href=${file} download="callfs-recovery-codes.txt">Download</a>
       <button class="main" onClick=${() => close()}>Done</button>
     </p>
-  `, { onCancel: (event) => event.preventDefault() });
+  `, { mayDismiss, onCancel: (event) => event.preventDefault() });
 }
 
 async function setUp(user, onChanged) {

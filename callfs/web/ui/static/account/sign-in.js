@@ -7,7 +7,7 @@ import { DisplayNameField } from "../common/people.js";
 import { html, useLayoutEffect, useState } from "../common/preact.js";
 import { navigate, route } from "../common/router.js";
 import { Action, Check, Field, Form, Problem } from "../common/widgets.js";
-import { signIn } from "./session.js";
+import { session, signIn, signOut } from "./session.js";
 
 const FLOW_KEY = "callfs-sign-in";
 
@@ -130,12 +130,29 @@ export function SignIn({ problem }) {
   `;
 }
 
+/** All tabs share one sign-in, so an invited person first ends that of another user. */
+function OtherUser({ user, invited, leave }) {
+  async function signOutAndStay() {
+    const { href } = location;
+    await signOut();
+    navigate(href, { replace: true });
+  }
+  return html`
+    <${Card} title="Somebody else is signed in">
+      <p>This invitation is for ${invited}, but ${user} is signed in here. To accept it, sign ${user} out of this browser, or open the link in another one.</p>
+      <${Action} class="main" run=${signOutAndStay}>Sign out and continue<//>
+      <p class="other-methods"><button onClick=${leave}>Stay signed in</button></p>
+    <//>
+  `;
+}
+
 /** The page of an invitation's link, at which a person chooses their password. */
 export function Invitation() {
   useTitle("Choose your password");
   const { token = "" } = route.use().query;
   const { data: invited, error } = useLoad((signal) => call("POST", "login/invitation", { token }, signal), [token]);
-  useFocus([invited]);
+  const state = session.use();
+  useFocus([invited, state]);
   // This also removes the token from the tab's history.
   const leave = () => navigate(location.pathname, { replace: true });
   async function accept({ password, repeated, code, stay, display_name }) {
@@ -147,8 +164,11 @@ export function Invitation() {
   if (error) {
     return html`<${Card} title="Invitation"><${Problem} error=${error} /><button onClick=${leave}>Continue to CallFS</button><//>`;
   }
-  return invited && html`
+  if (!invited || !state) return null;
+  if (state.me && state.me.user !== invited.user) return html`<${OtherUser} user=${state.me.user} invited=${invited.user} leave=${leave} />`;
+  return html`
     <${Card} title="Choose your password">
+      ${!state.hasExpired && html`<${Problem} error=${state.problem} />`}
       <${Form} label="Save and sign in" submit=${accept}>
         <${Field} label="Your user name" initial=${invited.user} autocomplete="username" readonly />
         <${Field} name="password" label="New password" type="password" autocomplete="new-password" hint="At least 8 characters" required />

@@ -63,7 +63,7 @@ function SignInMethods({ user, login, onChanged }) {
   `;
 }
 
-export function Credentials({ account: { user, configured_keys: configured }, me }) {
+export function Credentials({ account: { user, configured_keys: configured, is_disabled: isDisabled }, me }) {
   const result = useLoad((signal) => get(`users/${user}/login`, signal));
   const [revision, setRevision] = useState(0);
   function onChanged() {
@@ -77,7 +77,7 @@ export function Credentials({ account: { user, configured_keys: configured }, me
   return html`
     ${methods}
     <${Sessions} me=${me} user=${user} heading="h3" revision=${revision} />
-    <${Keys} me=${me} user=${user} heading="h3" />
+    <${Keys} me=${me} user=${user} heading="h3" isDisabled=${isDisabled} />
     ${configured > 0 && html`<p class="hint">The configuration has ${countText(configured, "more key")}, which can be changed only there.</p>`}
   `;
 }

@@ -14,6 +14,13 @@ const MAX_NAMES = 8;
 
 /** Return whether the identity provider determines a group's members. */
 export const isFromProvider = (group) => group.startsWith("oidc:");
+
+/** Throw unless a name is valid and differs from those of `existing`, whose access its members would otherwise get. */
+export function checkNewGroup(name, existing) {
+  if (!/^(?!\.\.?$)[\w.@-]{1,64}$/.test(name)) throw new Error("A group's name can have only letters without accents, digits and . _ @ -.");
+  if (existing.includes(name)) throw new Error(`The group ${name} already exists.`);
+}
+
 export const addMembers = (group, members) =>
   addName("group", group, (reuse_name) => changeName("POST", "groups", { group, members, reuse_name }));
 export const removeMembers = (group, members) => call("POST", `groups/${group}/remove-members`, { members });
@@ -59,9 +66,8 @@ export function Groups() {
       <${Field} name="members" label="Members" hint=${NAMES_HINT} />
     `;
     async function submit(values) {
-      // The API would add the members to the existing group, and thereby give them its access.
       const [name, { groups }] = [values.group.trim(), await get("groups")];
-      if (groups.some((each) => each.group === name)) throw new Error(`The group ${name} already exists.`);
+      checkNewGroup(name, groups.map((each) => each.group));
       await addMembers(name, namesIn(values.members));
     }
     if (await showForm("Create a group", fields, { label: "Create", submit })) result.reload();

@@ -3,8 +3,8 @@
 import { get } from "../common/api.js";
 import { countText, dateText, sentence } from "../common/format.js";
 import { useLoad } from "../common/hooks.js";
-import { html, useEffect, useState } from "../common/preact.js";
-import { Badge, Heading } from "./widgets.js";
+import { html, useState } from "../common/preact.js";
+import { Badge, Heading, usePolling } from "./widgets.js";
 
 const REFRESH_MS = 60_000;
 
@@ -83,10 +83,7 @@ export function Health() {
   // A manual check discards the previous verdict, so that it is not mistaken for the new one.
   const [round, setRound] = useState(0);
   const { data, error, reload } = useLoad((signal) => get("status", signal), [round]);
-  useEffect(() => {
-    const timer = setInterval(() => document.hidden || reload(), REFRESH_MS);
-    return () => clearInterval(timer);
-  }, []);
+  usePolling(reload, REFRESH_MS);
   const passed = data?.findings.filter((each) => each.severity === "ok") ?? [];
   const others = data?.findings.filter((each) => each.severity !== "ok") ?? [];
   return html`

@@ -10,6 +10,7 @@ import { hrefOf, navigate } from "../common/router.js";
 import { notify } from "../common/toasts.js";
 import { Action, Field, Form, Loaded, Table } from "../common/widgets.js";
 import { editPart, PARTS, Warnings } from "./policy-settings.js";
+import { valueText } from "./values.js";
 
 const REQUESTS_PER_SEARCH = 25;
 
@@ -28,11 +29,6 @@ function effectiveRows(policy, part) {
     const rows = quotas.map((quota) => ({ setting, value: quota[setting.name], source: quota.source, isInherited: isInherited(quota) }));
     return rows.length ? rows : unlimited;
   });
-}
-
-function valueText({ setting: { kind, none }, value }) {
-  if (none && (!value || value === "none")) return none;
-  return value === null ? "Not set" : kind.show(value);
 }
 
 function warningsOf(policy, part) {

@@ -1,12 +1,14 @@
 // The parts of a directory's policy, and the forms that change them.
 
-import { call, urlOf } from "../common/api.js";
-import { confirm, showForm } from "../common/dialogs.js";
-import { countText, sentence, sizeText } from "../common/format.js";
+import { call, get, urlOf } from "../common/api.js";
+import { showForm } from "../common/dialogs.js";
+import { countText, durationText, sentence, sizeText } from "../common/format.js";
+import { nameOf } from "../common/paths.js";
 import { html } from "../common/preact.js";
-import { changedSettings, COUNT, DURATION, FLAG, QUOTA_SETTINGS, Settings, SIZE, TEXT } from "./values.js";
+import { changedSettings, COUNT, DURATION, FLAG, QUOTA_SETTINGS, Settings, SIZE, TEXT, valueText } from "./values.js";
 
 const ESTIMATE_MS = 5000;
+const MAX_NAMES = 5;
 const PUBLISHER_NAMES = { administrators: "Administrators", managers: "Managers of the folder", writers: "Managers and writers" };
 const PUBLISHERS = { ...TEXT, show: (value) => PUBLISHER_NAMES[value], options: [["", "The server's setting"], ...Object.entries(PUBLISHER_NAMES)] };
 
@@ -20,7 +22,7 @@ export const PARTS = {
   history: {
     title: "History",
     settings: [
-      { name: "keep", label: "Keep deleted files for", kind: DURATION, none: "Not kept", hint: "For example 30 d, or 0 to keep nothing" },
+      { name: "keep", label: "Keep deleted files for", kind: DURATION, none: "Not kept", hint: "For example 30 days, or 0 to keep nothing" },
       { name: "overwrites", label: "Keep old versions", kind: FLAG },
       { name: "purgeable", label: "Purge when space is short", kind: FLAG, hint: "Otherwise only the history of applications and under a quota of each subfolder is purged, and writes are refused." },
       { name: "firm", label: "Firm retention", kind: FLAG, hint: "Nobody can destroy the history early. For top-level folders only." },
@@ -33,7 +35,7 @@ export const PARTS = {
       { name: "min_survive", label: "Tolerance before a write succeeds", kind: COUNT },
       { name: "shards", label: "Erasure coding", kind: TEXT, none: "Whole copies", hint: "Data and parity shards, such as 4+2, or none" },
       { name: "shards_from", label: "Erasure-code files from", kind: SIZE, hint: "For example 16 MiB" },
-      { name: "s3_after", label: "Move to S3 after", kind: DURATION, none: "Never", hint: "For example 90 d, or 0 for never" },
+      { name: "s3_after", label: "Move to S3 after", kind: DURATION, none: "Never", hint: "For example 90 days, or 0 for never" },
     ],
   },
   quota: { title: "Quota", settings: QUOTA_SETTINGS },
@@ -51,6 +53,19 @@ export const PARTS = {
 
 export const Warnings = ({ warnings }) =>
   warnings.map((text) => html`<p class="admin-warning"><strong>Warning:</strong> ${sentence(text)}.</p>`);
+
+/** The new values. A confirmation repeats them, because it covers the form. */
+function NewValues({ part, changes }) {
+  const row = (setting) => {
+    const value = changes[setting.name];
+    const text = value === null ? (part === "child_quota" ? "No limit" : "Inherited") : valueText({ setting, value });
+    return html`<li>${setting.label}: <strong>${text}</strong></li>`;
+  };
+  return html`<ul>${PARTS[part].settings.filter(({ name }) => name in changes).map(row)}</ul>`;
+}
+
+const confirmValues = (title, part, changes, effect, submit) =>
+  showForm(title, html`<${NewValues} part=${part} changes=${changes} />${effect}`, { label: "Apply", danger: true, submit });
 
 /** Add up the pages of a dry run. In a large tree, the sum covers only the files that were examined in time. */
 async function estimate(path, storage) {
@@ -71,6 +86,7 @@ async function confirmStorage(path, storage, submit) {
   const shortage = isTooLarge ? [`only ${sizeText(found.free)} are free; add a disk or a node`] : [];
   const change = (before, after) => `${sizeText(before)} now, ${sizeText(after)} afterwards`;
   const text = html`
+    <${NewValues} part="storage" changes=${storage} />
     <dl class="facts">
       <dt>Files</dt><dd>${found.isPartial && "The first "}${countText(found.files, "file")}</dd>
       <dt>On disks</dt><dd>${change(found.disk_bytes, found.new_disk_bytes)}</dd>
@@ -88,20 +104,40 @@ async function confirmStorage(path, storage, submit) {
 function confirmHistory(policy, changes, submit) {
   const { keep, firm } = policy.effective.history;
   if (changes.firm || (firm.value && changes.keep > keep.value)) {
-    const text = "Nobody can shorten the period or free its space early, not even an administrator. The history can fill the disk.";
-    return confirm("Apply firm retention?", text, "Apply", submit);
+    const seconds = "keep" in changes ? changes.keep : keep.value;
+    const effect = html`
+      <p>Deleted files in ${policy.path} stay for <strong>${seconds === null ? "the inherited period" : durationText(seconds)}</strong>.</p>
+      <p>Nobody can shorten the period or free its space early, not even an administrator. The history can fill the disk.</p>
+    `;
+    return confirmValues("Apply firm retention?", "history", changes, effect, submit);
   }
   if (changes.keep === null || changes.keep < keep.value || ("overwrites" in changes && !changes.overwrites) || ("purgeable" in changes && changes.purgeable !== false) || "firm" in changes) {
-    return confirm("Reduce the history?", "Deleted and overwritten files may be kept for a shorter time, or not at all.", "Apply", submit);
+    const effect = html`<p>Deleted and overwritten files in ${policy.path} may be kept for a shorter time, or not at all. They are now kept for ${durationText(keep.value)}.</p>`;
+    return confirmValues("Reduce the history?", "history", changes, effect, submit);
   }
   return submit();
 }
 
+/** Say which subfolders already exceed new limits. A subfolder with a limit of its own may be exempt. */
+async function exceedingText(path, limits) {
+  const { children, next_cursor: hasMore } = await get(urlOf(path, { limit: 1000 }, "child-usage"));
+  const exceeds = (child) => Object.entries(limits).some(([name, limit]) => limit !== null && child[name] > limit);
+  const names = children.filter(exceeds).map((child) => nameOf(child.path));
+  const examined = `${hasMore ? "the first " : ""}${countText(children.length, "subfolder")}`;
+  const doubt = children.every((child) => child.accuracy === "current") ? "" : " The usage is still being counted, so there may be more.";
+  if (!names.length) return `Already above this limit: none of ${examined}.${doubt}`;
+  const listed = names.slice(0, MAX_NAMES).join(", ") + (names.length > MAX_NAMES ? ", …" : "");
+  return `Already above this limit: ${names.length} of ${examined} (${listed}).${doubt}`;
+}
+
 /** Confirm a new or lower quota of the subfolders, which can destroy their history. */
-function confirmChildQuota(own, changes, submit) {
+async function confirmChildQuota({ path, child_quota: own }, changes, submit) {
   if (!Object.entries(changes).some(([name, limit]) => limit !== null && limit < (own[name] ?? Infinity))) return submit();
-  const text = "A subfolder above its quota accepts no new files. Deleted files and old versions that do not fit into a subfolder's quota are purged after a day. From then on, everybody's history there can also be purged when space is short.";
-  return confirm("Limit each subfolder?", text, "Apply", submit);
+  const effect = html`
+    <p>${await exceedingText(path, changes).catch((error) => `The usage is unknown: ${error.message}`)}</p>
+    <p>A subfolder above its quota accepts no new files. Deleted files and old versions that do not fit into a subfolder's quota are purged after a day. From then on, everybody's history there can also be purged when space is short.</p>
+  `;
+  return confirmValues(`Limit each subfolder of ${path}?`, "child_quota", changes, effect, submit);
 }
 
 /** Return whether a folder gets a limit from the quota of its parent's subfolders. */
@@ -116,17 +152,18 @@ export function editPart(policy, part) {
   const { value, source } = policy.effective[part] ?? {};
   const isSingleValue = settings[0].name === part;
   const own = isSingleValue ? { [part]: source === policy.path ? value : null } : policy[part];
+  const placeholder = part in QUOTA_HINTS && !inheritsQuota(policy, part) ? "No limit" : "Inherit";
   const fields = html`
     ${!PARTS[part].isForBuckets && html`<p class="hint">${QUOTA_HINTS[part] ?? "An empty field inherits its value."}</p>`}
-    <${Settings} settings=${settings} values=${own} placeholder=${part in QUOTA_HINTS && !inheritsQuota(policy, part) ? "No limit" : "Inherit"} />
+    <${Settings} settings=${settings} values=${own} placeholder=${placeholder} />
   `;
   async function submit(values) {
-    const changes = changedSettings(settings, own, values);
+    const changes = changedSettings(settings, own, values, placeholder);
     if (!Object.keys(changes).length) return false;
     const apply = () => call("PATCH", urlOf(policy.path, {}, "policy"), isSingleValue ? changes : { [part]: changes });
     if (part === "storage") return (await confirmStorage(policy.path, changes, apply)) ?? notApplied();
     if (part === "history") return (await confirmHistory(policy, changes, apply)) ?? notApplied();
-    if (part === "child_quota") return (await confirmChildQuota(own, changes, apply)) ?? notApplied();
+    if (part === "child_quota") return (await confirmChildQuota(policy, changes, apply)) ?? notApplied();
     return apply();
   }
   return showForm(`${title} in ${policy.path}`, fields, { label: part === "storage" ? "Estimate…" : "Save", submit });

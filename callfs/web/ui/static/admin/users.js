@@ -11,11 +11,12 @@ import { html, useState } from "../common/preact.js";
 import { notify, notifyError } from "../common/toasts.js";
 import { Action, Check, Field, Loaded, Meter, Problem, Table } from "../common/widgets.js";
 import { Credentials, invite, showInvitation } from "./credentials.js";
-import { addMembers, isFromProvider, removeMembers } from "./groups.js";
+import { addMembers, checkNewGroup, isFromProvider, removeMembers } from "./groups.js";
 import { addName, changeName } from "./namesakes.js";
 import { changedSettings, QUOTA_SETTINGS, Settings } from "./values.js";
-import { Badge, Heading, showSecret, useFilter } from "./widgets.js";
+import { Badge, Heading, showSecret, useFilter, usePolling } from "./widgets.js";
 
+const COUNTING_MS = 2000;
 const FLAGS = {
   is_admin: "Administrator",
   is_restricted: "Restricted to their home and shared folders",
@@ -88,6 +89,7 @@ async function addAccount(onAdded) {
   async function submit(values) {
     const { method, password, is_admin } = values;
     const [user, newGroup] = [values.user.trim(), values.new_group.trim()];
+    if (newGroup) checkNewGroup(newGroup, groups);
     const quota = changedSettings(QUOTA_SETTINGS, {}, values);
     // An administrator cannot be restricted, so that choice overrides the preselected restriction.
     const is_restricted = values.is_restricted && !is_admin;
@@ -157,11 +159,18 @@ export function Users({ me }) {
   const usage = useLoad(loadUsage);
   const [filter, matches] = useFilter("Find a user or group");
 
-  const add = () => addAccount(result.reload);
+  // A new quota makes the server count that user's files.
+  usePolling(usage.reload, usage.data && usage.data.accuracy !== "current" ? COUNTING_MS : null);
+  function reload() {
+    result.reload();
+    usage.reload();
+  }
+
+  const add = () => addAccount(reload);
   async function edit(account) {
     if (await editAccount(account)) notify(`Saved ${account.user}.`);
     // A form that was canceled after an error may have made some of its changes.
-    result.reload();
+    reload();
   }
   async function remove({ user }) {
     const text = "Their keys, password, memberships and links are deleted. Their files and grants stay, in case they return. This cannot be undone.";

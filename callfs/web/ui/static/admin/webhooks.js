@@ -1,38 +1,64 @@
 // The webhooks page.
 
+import { confirmFolder, levelOn } from "../account/key-access.js";
 import { call, get } from "../common/api.js";
 import { confirm, showForm } from "../common/dialogs.js";
-import { numberText, sentence } from "../common/format.js";
+import { dateText, numberText, sentence } from "../common/format.js";
 import { useLoad } from "../common/hooks.js";
-import { html } from "../common/preact.js";
+import { html, useState } from "../common/preact.js";
 import { notify } from "../common/toasts.js";
 import { Action, Field, Loaded, Table } from "../common/widgets.js";
-import { Badge, Heading, showSecret } from "./widgets.js";
+import { Badge, Heading, showSecret, usePolling } from "./widgets.js";
 
+const REFRESH_MS = 5000;
 const TONES = { active: "good", failing: "caution", disabled: "bad" };
 
-const state = (hook) => html`
-  <${Badge} tone=${TONES[hook.state]}>${sentence(hook.state)}<//>
-  ${hook.last_error && html`<small>${sentence(hook.last_error)}</small>`}
-`;
+/** Return the tone, name and reason of a webhook's one current state. A failed test counts until the next delivery. */
+function stateOf(hook, failedTest, isFolderMissing) {
+  if (hook.state !== "active") return [TONES[hook.state], sentence(hook.state), hook.last_error];
+  if (failedTest && failedTest.lastDeliveredAt === hook.last_delivered_at) {
+    return ["caution", "Test failed", `${dateText(failedTest.at, true)}: ${failedTest.error}`];
+  }
+  if (isFolderMissing) return ["caution", "No folder", `${hook.path} does not exist`];
+  return [TONES.active, "Active"];
+}
+
+function State({ hook, failedTest }) {
+  // Creating, moving or deleting the folder causes a delivery.
+  const { data: level } = useLoad((signal) => levelOn(hook.path, undefined, signal), [hook.last_delivered_at]);
+  const [tone, name, reason] = stateOf(hook, failedTest, level === null);
+  return html`
+    <${Badge} tone=${tone}>${name}<//>
+    ${reason && html`<small>${sentence(reason)}</small>`}
+    <small>${hook.last_delivered_at ? `Last delivery: ${dateText(hook.last_delivered_at, true)}` : "No delivery recorded"}</small>
+  `;
+}
 
 export function Webhooks() {
   const result = useLoad((signal) => get("webhooks", signal));
+  const [failedTests, setFailedTests] = useState({});
+  usePolling(result.reload, REFRESH_MS);
 
   async function add() {
     const fields = html`
       <${Field} name="url" label="URL" type="url" placeholder="https://" required />
       <${Field} name="path" label="Folder" initial="/" hint="Changes in this folder and below it are sent." required />
     `;
-    const hook = await showForm("Add a webhook", fields, { label: "Add", submit: (values) => call("POST", "webhooks", values) });
+    async function submit(values) {
+      await confirmFolder(values.path.replace(/^\/*/, "/"), "The webhook sends nothing");
+      return call("POST", "webhooks", values);
+    }
+    const hook = await showForm("Add a webhook", fields, { label: "Add", submit });
     if (!hook) return;
     result.reload();
     await showSecret("Webhook added", "Signing secret", hook.secret, "The receiver needs it to verify the messages.");
   }
   async function test(hook) {
     const { delivered, status, error } = await call("POST", `webhooks/${hook.id}/test`);
-    if (!delivered) throw new Error(`Not delivered: ${error}`);
-    notify(`The test message was delivered, with status ${status}.`);
+    const failure = delivered ? undefined : { error, at: new Date(), lastDeliveredAt: hook.last_delivered_at };
+    setFailedTests((others) => ({ ...others, [hook.id]: failure }));
+    notify(delivered ? `The test message was delivered, with status ${status}.` : "The test message was not delivered.");
+    result.reload();
   }
   async function enable(hook) {
     await call("POST", `webhooks/${hook.id}/enable`);
@@ -51,7 +77,7 @@ export function Webhooks() {
   `;
   const columns = [
     ["URL", (hook) => html`${hook.url}<small>Changes in ${hook.path}</small>`],
-    ["State", state],
+    ["State", (hook) => html`<${State} hook=${hook} failedTest=${failedTests[hook.id]} />`],
     ["Backlog", (hook) => numberText(hook.backlog)],
     ["", actions],
   ];

@@ -1,7 +1,7 @@
 // Small components that several pages of the console use.
 
-import { showDialog } from "../common/dialogs.js";
-import { html, useState } from "../common/preact.js";
+import { showOnce } from "../account/secrets.js";
+import { html, useEffect, useState } from "../common/preact.js";
 import { Copyable, Field } from "../common/widgets.js";
 import { matcher } from "../common/words.js";
 
@@ -13,12 +13,21 @@ export const Badge = ({ tone = "", children }) => html`<span class="admin-badge 
 
 /** Show a secret that the server does not return again. `note` is an optional remark. */
 export const showSecret = (title, label, secret, note) =>
-  showDialog(title, (close) => html`
+  showOnce(title, (close) => html`
     <${Copyable} label=${label} text=${secret} />
     <p>Copy it now, because it cannot be shown again.</p>
     ${note && html`<p class="hint">${note}</p>`}
     <p class="buttons"><button class="main" onClick=${() => close()}>Done</button></p>
   `);
+
+/** Call `reload` at an interval while the tab is visible. An interval of null turns this off. */
+export function usePolling(reload, milliseconds) {
+  useEffect(() => {
+    if (milliseconds === null) return;
+    const timer = setInterval(() => document.hidden || reload(), milliseconds);
+    return () => clearInterval(timer);
+  }, [milliseconds]);
+}
 
 /** Return a search field, and a function that tests whether any of some texts matches it. */
 export function useFilter(label) {
