@@ -109,6 +109,7 @@ def test_a_cluster_with_a_bucket(blank, tmp_path):
         button(blank, "Check again").click()
         findings = blank.get_by_role("list", name="Findings")
         expect(findings).to_contain_text(f"Node {instance_of(stopped)} at")
+        assert "callfs cluster remove" in findings.locator("code").all_inner_texts()
         expect(blank.get_by_role("status")).to_contain_text("Action is needed")
         assert_accessible_at_both_widths(blank)
         tab(blank, "Nodes").click()

@@ -27,7 +27,7 @@ const SEVERITIES = {
 const subjectOf = ({ subject, node }) => (node === null ? sentence(subject) : `${node}: ${subject}`);
 
 // A command ends at punctuation, or at the word with which the sentence continues.
-const COMMAND = /\b((?:callfs|systemctl|chattr|mdadm|zpool) .+?)(?=[,;']| (?:and|for|on|regularly|to)\b|$)/;
+const COMMAND = /\b((?:callfs|systemctl|chattr|mdadm|zpool) .+?)(?=[,;']|\.(?: |$)| (?:again|and|first|for|instead|on|or|regularly|to)\b|$)/;
 const withCommands = (text) => text.split(COMMAND).map((part, index) => (index % 2 ? html`<code>${part}</code>` : part));
 const NextStep = ({ text }) => text && html`<p><strong>Next step:</strong> ${withCommands(text)}</p>`;
 
