@@ -22,7 +22,7 @@ RANDOM_BYTES = 16
 SALT_BYTES = 16
 
 _SIGNATURE_BYTES = hashlib.sha256().digest_size
-NOT_FOUND = "there is no such link"
+NOT_FOUND = "there is no such link; it may have been revoked, so ask the sender for a new one"
 _UNLOCK_DOMAIN = b"the password of a link\0"
 _RANDOM_DOMAIN = b"the random part of a link\0"
 

@@ -423,12 +423,10 @@ class Janitor(Service):
         purged = _LINK_PURGE_BATCH_SIZE
         while purged == _LINK_PURGE_BATCH_SIZE and not self._links.should_stop():
             at = self._earliest()
+            before_at = at - microseconds(self._settings.ended_link_age_seconds)
             result = await self._metadata.apply(
                 PurgeLinks(
-                    at=at,
-                    expired_before_at=at,
-                    used_before_at=at - microseconds(self._settings.used_link_age_seconds),
-                    limit=_LINK_PURGE_BATCH_SIZE,
+                    at=at, expired_before_at=before_at, used_before_at=before_at, limit=_LINK_PURGE_BATCH_SIZE
                 )
             )
             purged = result.count

@@ -226,10 +226,14 @@ def html_response(content: bytes, status: int = 200) -> Response:
 _ERROR_PAGES = {
     "LINK_USED": (
         "This link has been used",
-        "Ask for a new link. If a download is still in progress, wait for it to finish.",
+        "Ask the sender for a new link. If a transfer is still in progress, wait for it to finish.",
     ),
-    "LINK_EXPIRED": ("This link has expired", "Ask for a new link."),
-    "LINK_NOT_FOUND": ("Link not found", "The link may be incomplete, or the file may have been deleted."),
+    "LINK_EXPIRED": ("This link has expired", "Ask the sender for a new link."),
+    "LINK_NOT_FOUND": (
+        "Link not found",
+        "The link may have been revoked, have expired long ago, or be incomplete. The file may also have been "
+        "deleted. Ask the sender for a new link.",
+    ),
     "NOT_FOUND": ("File not found", "It may have been renamed or deleted."),
     "RATE_LIMITED": ("Too many requests", "Try again in a minute."),
 }

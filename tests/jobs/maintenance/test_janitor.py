@@ -250,27 +250,35 @@ async def _stop(janitor: Janitor) -> None:
 
 class TestLinks(JanitorCase):
     async def test_purged(self) -> None:
-        """Expired links go at the next turn, used ones a day after their use, others stay."""
-        self.janitor = self.make_janitor(used_link_age_seconds=1000)
+        """Expired and used links say why they have ended until they are old enough. Others stay."""
+        self.janitor = self.make_janitor(ended_link_age_seconds=1000)
         await self.put("/f")
-        expired = (await self.filesystem.links.issue(ALICE, "/f", 60)).token
+        expired = (await self.filesystem.links.issue(ALICE, "/f", 400)).token
         used = (await self.filesystem.links.issue(ALICE, "/f", 86_400)).token
         fresh = (await self.filesystem.links.issue(ALICE, "/f", 86_400)).token
         await read_all(await redeem(self.filesystem, used))
         self.janitor.startService()
-        await self.advance(299)
-        await self.refused(LinkExpired, self.filesystem.links.find(expired))
-        await self.advance(1)
-        await settled(lambda: self.metrics.of["links_purged",] == 1)
-        await self.refused(LinkNotFound, self.filesystem.links.find(expired))
-        await self.refused(LinkUsed, self.filesystem.links.find(used))
         await self.advance(900)
-        await settled(lambda: self.metrics.of["links_purged",] == 2)
+        await self.refused(LinkUsed, self.filesystem.links.find(used))
+        await self.advance(300)
+        await settled(lambda: self.metrics.of["links_purged",] >= 1)
         await self.refused(LinkNotFound, self.filesystem.links.find(used))
+        await self.refused(LinkExpired, self.filesystem.links.find(expired))
+        await self.advance(300)
+        await settled(lambda: self.metrics.of["links_purged",] == 2)
+        await self.refused(LinkNotFound, self.filesystem.links.find(expired))
         await self.filesystem.links.find(fresh)
+
+    async def test_a_removed_user_leaves_no_expired_link(self) -> None:
+        await self.put("/f")
+        await self.filesystem.links.issue(ALICE, "/f", 1)
+        await self.advance(2)
+        await self.filesystem.links.revoke_of(ALICE.user)
+        assert await self.store.list_links(ALICE.user) == []
 
     async def test_store_down(self) -> None:
         """A turn that fails is counted and made up for by the next."""
+        self.janitor = self.make_janitor(ended_link_age_seconds=1)
         await self.put("/f")
         await self.filesystem.links.issue(ALICE, "/f", 1)
         self.store.steps.fail("PurgeLinks", MetadataUnavailable("down"))
@@ -320,9 +328,9 @@ class TestStaging(JanitorCase):
         assert self.metrics.of["error", "janitor", "OSError"] == 1
 
     async def test_the_periods_are_the_documented_ones(self) -> None:
-        """Links every 5 minutes, used ones for a day, bytes set aside for a week, nothing judged within an hour."""
+        """Links every 5 minutes, kept for 30 days, bytes set aside for a week, nothing judged within an hour."""
         settings = JanitorSettings(instance_id=NODE)
         assert settings.link_purge_interval_seconds == 300
-        assert settings.used_link_age_seconds == DAY_SECONDS
+        assert settings.ended_link_age_seconds == 30 * DAY_SECONDS
         assert settings.quarantine_seconds == 7 * DAY_SECONDS
         assert settings.sweep_grace_seconds == 3600
