@@ -11,6 +11,7 @@ from callfs import paths
 from callfs.errors import BadRequest, PermissionDenied
 from callfs.fs.access import access_to, checked, entry_points
 from callfs.fs.context import FileContext
+from callfs.fs.subtree_ids import FEW_LOOKUPS, ids_within
 from callfs.grants import ANYONE, GROUP, USER, check_subject, settings_of, subjects_of
 from callfs.metadata.accounts import REMOVED_USERS, is_name
 from callfs.metadata.buckets.publishing import SetObjectAcl, first_private, has_public_acl
@@ -30,6 +31,7 @@ from callfs.publishing import (
     prefix_of,
     publication_of,
 )
+from callfs.runtime.in_flight import map_in_order
 
 
 @dataclass(frozen=True)
@@ -279,6 +281,26 @@ class Grants:
             chain=chain,
             may_share=shares_as_owner(Access.along(caller, chain)),
         )
+
+    async def below(self, principal: Principal, tops: Sequence[Inode], subject: str | None = None) -> list[Access]:
+        """
+        Return the access to the readable directories with grants at and below some others, ordered by path.
+
+        :param subject: only the directories with a grant for this subject.
+        """
+        metadata, prefix = self._context.metadata, "" if subject is None else subject + SEPARATOR
+        ids = {record.name.rpartition(SEPARATOR)[2] async for record in SHARED.read_all(metadata, prefix)}
+        if len(ids) > FEW_LOOKUPS and (within := await ids_within(metadata, tops, len(ids))) is not None:
+            ids &= within
+        found = []
+        for directory in await map_in_order(ids, metadata.get_by_id):
+            if directory is None or not paths.is_addressable(directory.path) or paths.is_hidden(directory.path):
+                continue
+            if any(paths.is_within(directory.path, top.path) for top in tops):
+                access = Access.along(principal, await metadata.get_chain(directory.path))
+                if access.inode.id == directory.id and access.level_at(directory.path):
+                    found.append(access)
+        return sorted(found, key=lambda access: access.inode.path)
 
     async def public_below(self, directory: str) -> list[str]:
         """Return the descendants of a directory that visitors can read through a grant of their own."""

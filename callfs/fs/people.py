@@ -9,7 +9,7 @@ from callfs.fs.accounts.homes import HOMES
 from callfs.fs.context import FileContext
 from callfs.fs.grants import Grants
 from callfs.fs.listing import open_listing
-from callfs.grants import USER
+from callfs.grants import ANYONE, USER, settings_of
 from callfs.metadata.accounts import USERS
 from callfs.model import Level, Principal
 
@@ -24,16 +24,32 @@ class People:
         self._context = context
         self._grants = Grants(context)
 
-    async def offered_for(self, principal: Principal, path: str) -> SubjectFilter:
+    async def offered_for(self, principal: Principal, path: str, is_named: bool = False) -> SubjectFilter:
         """
         Return the test for the subjects to offer for a new grant on a path.
 
+        :param is_named: whether the principal has typed the name. A manager can grant to any name that they know.
         :raises PermissionDenied: the principal cannot change the grants of the path.
         """
         if (is_member := await self._grants.member_filter(principal, path)) is not None:
             return is_member
         await require_level(self._context, principal, path, Level.MANAGE)
-        return _offered_to_manager(principal, await self._grants.associates(principal))
+        if is_named:
+            return lambda _subject, _groups: True
+        return await self._offered_to_manager(principal, await self._grants.associates(principal))
+
+    async def _offered_to_manager(self, principal: Principal, associates: set[str]) -> SubjectFilter:
+        if principal.is_admin or not (principal.is_restricted or principal.is_limited):
+            return lambda _subject, _groups: True
+        known = associates | await self._grantees(principal)
+        return lambda subject, groups: subject in known or not set(groups).isdisjoint(principal.groups)
+
+    async def _grantees(self, principal: Principal) -> set[str]:
+        """Return the subjects with a grant anywhere in the directories that the principal manages."""
+        shared = await self._grants.shared_with(principal)
+        managed = [each.inode for each in shared if each.level >= Level.MANAGE]
+        found = await self._grants.below(principal, managed)
+        return {subject for each in found for subject in settings_of(each.inode).grants} - {ANYONE}
 
     async def display_names(self, principal: Principal) -> dict[str, str]:
         """
@@ -52,7 +68,7 @@ class People:
             return {name: user.display_name for name, user in named.items()}
         known = await self._grants.associates(principal)
         if await self._manages_home(principal):
-            is_offered = _offered_to_manager(principal, known)
+            is_offered = await self._offered_to_manager(principal, known)
             others = {
                 name
                 for name, user in named.items()
@@ -78,8 +94,3 @@ class People:
             }
         except FileNotFound, NotADirectory, PermissionDenied:
             return set()
-
-
-def _offered_to_manager(principal: Principal, associates: set[str]) -> SubjectFilter:
-    sees_all = principal.is_admin or not (principal.is_restricted or principal.is_limited)
-    return lambda subject, groups: sees_all or subject in associates or not set(groups).isdisjoint(principal.groups)

@@ -7,6 +7,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.acceptance.s3_api.test_public_reads import document, statement
+from tests.acceptance.test_permission_levels import call
 from tests.support.accessibility import assert_accessible
 from tests.support.browser import PHONE, button, dialog, entry, reword_next_response, select, sign_in, window
 from tests.support.s3_api import RawS3, s3_client, s3_settings
@@ -250,3 +251,62 @@ def test_the_dialog_shows_and_ends_public_reads(blank, start_daemon):
     button(blank, "End public access").click()
     expect(access).not_to_contain_text("Anyone")
     assert statuses() == [403, 403, 403]
+
+
+def test_a_second_link(page, alice, home):
+    alice.stored(f"{home}/a.txt", b"text")
+    share(page, "a.txt")
+    first = create_link(page)
+    button(page, "Create another link").click()
+    assert create_link(page) != first
+    expect(button(dialog(page), "Revoke")).to_have_count(2)
+
+
+@pytest.mark.parametrize("includes_below", [True, False])
+def test_removing_a_person_lists_their_grants_on_subfolders(page, alice, bob, home, includes_below):
+    path = alice.stored(f"{home}/Project/Plans/a.txt", b"text")
+    alice.patch(f"{home}/Project", mode="0700")
+    call(alice, "PATCH", f"/v1/grants{home}/Project", grants={"user:bob": "read"})
+    call(alice, "PATCH", f"/v1/grants{home}/Project/Plans", grants={"user:bob": "write"})
+    share(page, "Project")
+    button(page, "Remove bob").click()
+    question = page.get_by_role("dialog", name="Remove this access?")
+    expect(question.get_by_role("listitem")).to_have_text([f"{home}/Project/PlansCan edit"])
+    assert_accessible(page)
+    question.get_by_label("Remove that access too").set_checked(includes_below)
+    button(question, "Remove").click()
+    expect(button(page, "Remove bob")).to_have_count(0)
+    assert bob.get(path).status == (404 if includes_below else 200)
+
+
+def test_the_picker_knows_earlier_grantees_and_other_letter_cases(blank, daemon, admin):
+    suffix = secrets.token_hex(4)
+    owner, friend = f"ann{suffix}", f"ben{suffix}"
+    key = admin.add_user(owner, restricted=True).key
+    admin.add_user(friend, display_name="Ben Jones")
+    for name in (f"eve{suffix}", f"EVE{suffix}"):
+        admin.add_user(name)
+    for name in ("first", "second"):
+        admin.write(f"/home/{owner}/{name}/a", b"")
+    sign_in(blank, daemon.origin, key, f"/home/{owner}")
+    share(blank, "first")
+    picker = blank.get_by_label("Add a person or group")
+    picker.fill(f"Eve{suffix}")
+    blank.keyboard.press("Enter")
+    expect(dialog(blank).get_by_role("alert")).to_contain_text("Several names match")
+    picker.fill(friend.title())
+    blank.keyboard.press("Enter")
+    expect(blank.get_by_label("Access", exact=True)).to_contain_text(friend)
+    blank.reload()
+    share(blank, "second")
+    picker.fill("ben jones")
+    blank.get_by_role("option", name=f"Ben Jones ({friend})").click()
+    button(blank, "Grant access").click()
+    expect(blank.get_by_label("Access", exact=True)).to_contain_text(f"Ben Jones ({friend})")
+
+
+def test_a_failed_check_is_not_shown_as_a_lack_of_permission(page, alice, home):
+    alice.patch(alice.stored(f"{home}/a.txt"), mode="0600")
+    page.route("**/v1/readers/preview", lambda route: route.abort())
+    share(page, "a.txt")
+    expect(dialog(page).get_by_role("alert")).to_have_text("Cannot reach the server.")

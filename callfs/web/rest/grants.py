@@ -10,7 +10,8 @@ from callfs import paths
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.grants import Explanation
 from callfs.fs.links.shared import ListedLink, link_id
-from callfs.grants import GROUP, MAX_GRANTS_PER_DIRECTORY, USER, parse_level
+from callfs.grants import ANYONE, GROUP, MAX_GRANTS_PER_DIRECTORY, USER, check_subject, parse_level, settings_of
+from callfs.metadata.decisions.namespace.members import shares_as_owner
 from callfs.model import ROOT_USER, Inode, InodeType, Level, LinkKind, Principal
 from callfs.permissions import deepest_managed, is_copy_private
 from callfs.sharing import intent_of_copy
@@ -26,6 +27,8 @@ _USER = Parameter("user", "Report this user's level instead of your own. It requ
 _SHARED_WITH = Parameter("user", "List another user's directories. For administrators only.")
 _LINKS = Parameter("links", "false: do not look up the links.", bool, default=True)
 _COPY_TO = Parameter("copy_to", "Report whether a copy at this path would be private.")
+_BELOW = Parameter("below", "Also list the grants of this subject, such as user:NAME, below the path.")
+_NAME = Parameter("name", "Look up this name in any letter case, among all to whom you can grant access.")
 _AnyLevel = Annotated[str, documented(enum=[level.label for level in Level])]
 
 
@@ -61,6 +64,14 @@ class _Grant(Struct, omit_defaults=True):
     allows: Literal["all", "download", "list"] = "all"
     description: str | None = None
     is_suspended: bool = False
+
+
+class _GrantBelow(Struct):
+    """:param may_revoke: whether you can revoke the grant."""
+
+    directory: str
+    level: _AnyLevel
+    may_revoke: bool
 
 
 class _Owner(Struct):
@@ -113,6 +124,7 @@ class Access(Struct, omit_defaults=True):
     :param public_below: the descendants that have their own grant to anyone, if any. Absent with links=false.
     :param may_share: present if you lack manage, but own this private directory and may grant members up to write.
     :param signing_keys: the keys of all users whose tokens can reach the path, if any. Absent with links=false.
+    :param grants_below: with below, that subject's grants on the descendants that you can read, if any.
     """
 
     path: str
@@ -133,6 +145,7 @@ class Access(Struct, omit_defaults=True):
     may_share: bool = False
     copy_intent: str | None = None
     signing_keys: Sequence[_SigningKey] = ()
+    grants_below: Sequence[_GrantBelow] = ()
 
 
 class _SharedDirectory(Struct):
@@ -169,7 +182,7 @@ class GrantResource:
         self._links = filesystem.links
         self._accounts = filesystem.accounts
 
-    @route(router, "/v1/grants/{path}", parameters=(_USER, _LINKS, _COPY_TO))
+    @route(router, "/v1/grants/{path}", parameters=(_USER, _LINKS, _COPY_TO, _BELOW))
     @Operation("explainAccess", "directories", errors=(400, 403, 404))
     async def explain(self, request: Request) -> Access:
         """Show who has access to a file or directory, and why."""
@@ -178,7 +191,19 @@ class GrantResource:
         access = _describe(found, None if copy is None else is_copy_private(found.chain, paths.canonical(copy)))
         if copy is not None:
             access.copy_intent = intent_of_copy(found.chain, paths.canonical(copy)).value
+        if (subject := _BELOW.of(request)) is not None:
+            access.grants_below = await self._grants_below(request.principal, found.inode, subject) or ()
         return await self._completed(request.principal, found, access) if _LINKS.of(request) else access
+
+    async def _grants_below(self, caller: Principal, top: Inode, subject: str) -> list[_GrantBelow]:
+        check_subject(subject)
+        found = []
+        for each in await self._grants.below(caller, [top], subject):
+            level = settings_of(each.inode).grants.get(subject)
+            if level and each.inode.id != top.id:
+                is_sharers = shares_as_owner(each) and level < Level.MANAGE and subject != ANYONE
+                found.append(_GrantBelow(each.inode.path, level.label, each.level >= Level.MANAGE or is_sharers))
+        return found
 
     @route(router, "/v1/grants/{path}", methods=("PATCH",), headers={})
     @Operation("changeGrants", "directories", "The access after the change.", errors=(403, 404, 409, 504, 507))
@@ -203,16 +228,19 @@ class GrantResource:
             access.public_below = await self._grants.public_below(found.inode.path) or ()
         return access
 
-    @route(router, "/v1/subjects/{path}")
+    @route(router, "/v1/subjects/{path}", parameters=(_NAME,))
     @Operation("listSubjects", "directories", errors=(400, 403, 404))
     async def subjects(self, request: Request) -> _Subjects:
         """
         List the users and groups to offer for a new grant on a path. It requires manage.
 
-        A restricted user or a limited key gets only the user's own groups with their members, and the owners and
-        grantees of the directories that are shared with them. An owner with may_share gets the parent's members.
+        A restricted user or a limited key gets only the user's own groups with their members, the owners and
+        grantees of the directories that are shared with them, and the grantees within those that they manage. An
+        owner with may_share gets the parent's members.
         """
         principal = request.principal
+        if (typed := _NAME.of(request)) is not None:
+            return await self._named(principal, request.path, typed.casefold())
         is_offered = await self._people.offered_for(principal, request.path)
         users = {
             name: user.display_name
@@ -223,6 +251,15 @@ class GrantResource:
         }
         groups = [name for name in await self._accounts.groups.members() if is_offered(GROUP + name, ())]
         return _Subjects(list(users), groups, {name: shown for name, shown in users.items() if shown})
+
+    async def _named(self, principal: Principal, path: str, folded: str) -> _Subjects:
+        """Return the subjects with a name. Knowing a user name does not reveal the display name."""
+        is_offered = await self._people.offered_for(principal, path, is_named=True)
+        users, groups = await self._accounts.all(), await self._accounts.groups.members()
+        return _Subjects(
+            [name for name in users if name.casefold() == folded and is_offered(USER + name, users[name].groups)],
+            [name for name in groups if name.casefold() == folded and is_offered(GROUP + name, ())],
+        )
 
     @route(router, "/v1/shared", parameters=(_SHARED_WITH,))
     @Operation("listShared", "directories", errors=(400, 403))

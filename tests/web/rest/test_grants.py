@@ -319,6 +319,35 @@ class TestMembers(GrantCase):
         found = await self.send("GET", "/v1/subjects/home/stranger", principal=stranger)
         assert found.json() == {"users": [], "groups": []}
 
+    async def test_earlier_grantees_are_offered(self):
+        await self.put("/home/rita/project/a", principal=RITA)
+        offered = partial(self.send, "GET", "/v1/subjects/home/rita", principal=RITA)
+        assert "stranger" not in (await offered()).json()["users"]
+        await self.grant("/home/rita/project", "user:stranger", "read", RITA)
+        assert "stranger" in (await offered()).json()["users"]
+
+    async def test_a_name_is_found_in_any_case_by_those_who_can_grant_to_it(self):
+        get = partial(self.send, "GET", principal=RITA)
+        assert (await get("/v1/subjects/home/rita?name=Stranger")).json() == {"users": ["stranger"], "groups": []}
+        assert (await get("/v1/subjects/home/rita?name=Strange")).json()["users"] == []
+        assert (await get("/v1/subjects/team/presents?name=MATE")).json()["users"] == ["mate"]
+        assert (await get("/v1/subjects/team/presents?name=Stranger")).json()["users"] == []
+        assert (await get("/v1/subjects/team?name=Stranger")).status == 403
+
+    async def test_the_grants_below_omit_unreadable_directories(self):
+        for directory in ("/team/sub", "/team2"):
+            await self.put(f"{directory}/file")
+            await self.grant(directory, "user:mate", "read")
+        await self.grant("/team/presents", "user:mate", "write", RITA)
+
+        async def below(principal):
+            found = await self.send("GET", "/v1/grants/team?below=user:mate", principal=principal)
+            return [tuple(each.values()) for each in found.json()["grants_below"]]
+
+        assert await below(ALICE) == [("/team/sub", "read", True)]
+        assert await below(RITA) == [("/team/presents", "write", True), ("/team/sub", "read", False)]
+        assert (await self.send("GET", "/v1/grants/team?below=mate")).status == 400
+
     async def test_an_owner_is_offered_the_members(self):
         get = partial(self.send, "GET", principal=RITA)
         assert "share" in (await get("/v1/directories/team/presents?actions=true")).json()["actions"]

@@ -1,14 +1,14 @@
 // Shows and changes who has access to a file or folder.
 
 import { call, get, urlOf } from "../common/api.js";
-import { confirm } from "../common/dialogs.js";
+import { confirm, showForm } from "../common/dialogs.js";
 import { dateText } from "../common/format.js";
 import { useLoad } from "../common/hooks.js";
 import { displayNames, personText, shortName } from "../common/people.js";
 import { html, useState } from "../common/preact.js";
-import { Action, Field, Form } from "../common/widgets.js";
+import { Action, Check, Field, Form } from "../common/widgets.js";
 import { DeletedAccess } from "./deleted.js";
-import { SubjectPicker, useSubjects } from "./picker.js";
+import { resolveSubject, SubjectPicker, useSubjects } from "./picker.js";
 
 export const LEVELS = { none: "No access", read: "Can view", append: "Can view and add", write: "Can edit", manage: "Can manage" };
 const GRANTED_LEVELS = Object.entries(LEVELS).slice(1);
@@ -22,6 +22,40 @@ export function subjectText(subject) {
 }
 
 export const setGrant = (path, subject, level) => call("PATCH", urlOf(path, {}, "grants"), { grants: { [subject]: level } });
+
+/** Say how a subject still reaches a folder or file without its own grant. */
+function remainingText({ path, grants }, subject) {
+  const effective = grants.filter((each) => !each.blocked_by);
+  const above = effective.filter((each) => each.subject === subject && each.directory !== path).map((each) => each.directory);
+  const groups = subject.startsWith("user:") ? effective.filter((each) => each.subject.startsWith("group:")) : [];
+  const names = [...new Set(groups.map((each) => each.subject.slice("group:".length)))];
+  const sentences = [];
+  if (above.length) sentences.push(`Their access through ${[...new Set(above)].join(", ")} stays.`);
+  if (names.length) sentences.push(`If they are a member of ${names.join(" or ")}, that access stays.`);
+  return sentences.join(" ");
+}
+
+/** Remove a grant after a confirmation, which offers to include the subject's grants on subfolders. */
+async function confirmRemoval(path, subject) {
+  const access = await get(urlOf(path, { below: subject, links: false }, "grants"));
+  const { true: removable = [], false: kept = [] } = Object.groupBy(access.grants_below ?? [], (each) => each.may_revoke);
+  const list = (text, grants) => grants.length > 0 && html`
+    <p>${text}</p>
+    <ul class="items">${grants.map(({ directory, level }) => html`<li><span><bdi>${directory}</bdi><small>${LEVELS[level]}</small></span></li>`)}</ul>
+  `;
+  const fields = html`
+    <p>${subjectText(subject)} will lose this access to ${path}. ${remainingText(access, subject)}</p>
+    ${list("They also have separate access inside it:", removable)}
+    ${removable.length > 0 && html`<${Check} name="includesBelow" label="Remove that access too" initial />`}
+    ${list("They keep this access, which you cannot remove:", kept)}
+  `;
+  async function submit({ includesBelow }) {
+    // The folder's own grant goes last, so that its row stays for another attempt after a failure.
+    for (const { directory } of includesBelow ? removable.toReversed() : []) await setGrant(directory, subject, null);
+    await setGrant(path, subject, null);
+  }
+  return showForm("Remove this access?", fields, { label: "Remove", danger: true, submit });
+}
 
 /**
  * List every way in: owners, grants, links and other users. A manager can remove a folder's own grants, and a writer a file's ACL.
@@ -37,7 +71,7 @@ export function AccessList({ access, mayManage, mayShare, mayWrite, ownFolder, o
     const revoke = () => setGrant(directory, subject, null);
     const endsAll = subject === "anyone" && access.type === "directory" && access.grants.some((each) => each.source && each.directory === directory);
     function ask() {
-      if (!endsAll) return confirm("Remove this access?", `${subjectText(subject)} will lose this access to ${directory}.`, "Remove", revoke);
+      if (!endsAll) return confirmRemoval(directory, subject);
       const text = `This removes every row for anyone from ${directory}, including its bucket policy and the ACLs of all its objects. An application must publish them again.`;
       return confirm("End public access?", text, "End public access", revoke);
     }
@@ -87,10 +121,11 @@ export function GrantForm({ path, mayManage, onChanged, suggestions, children, l
   const subjects = suggestions ?? offered;
   const [subject, setSubject] = useState({ name: "" });
   async function submit({ level, ...values }) {
-    const name = subject.name.trim();
-    const kind = subject.kind ?? (subjects.groups.includes(name) && !subjects.users.includes(name) ? "group" : "user");
-    const isDisplayName = subjects.users.some((user) => shortName(user) === name);
-    const advice = isDisplayName ? " Choose the person from the suggestions, or enter their user name." : "";
+    const lookUp = (name) => suggestions ?? get(urlOf(path, { name }, "subjects"));
+    const { kind, name } = await resolveSubject(subject, subjects, lookUp);
+    const isDisplayName = subjects.users.some((user) => shortName(user).toLowerCase() === name.toLowerCase());
+    let advice = name.includes(" ") ? " Enter their user name, which has no spaces." : "";
+    if (isDisplayName) advice = " Choose the person from the suggestions, or enter their user name.";
     // The server's advice is for the command line.
     await grant(`${kind}:${name}`, level, values).catch((error) => {
       throw error.details?.unknown_subject ? new Error(`There is no ${kind} named ${name}.${advice}`) : error;

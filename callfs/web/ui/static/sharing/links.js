@@ -133,6 +133,7 @@ export function EntryLinks({ entry, onChanged }) {
       ? html`
           <${Copyable} label="Link address" text=${created} />
           <p class="hint" role="status">Link created. You can copy it again here or under Links.</p>
+          <p><button onClick=${() => setCreated()}>Create another link</button></p>
         `
       : html`
           <${Form} label="Create link" submit=${create}>

@@ -21,13 +21,13 @@ export function useSubjects(path) {
   return data ?? { users: [], groups: [] };
 }
 
+const listOf = ({ users, groups }) => [...groups.map((name) => ({ kind: "group", name })), ...users.map((name) => ({ kind: "user", name }))];
 const textOf = ({ kind, name }) => (kind === "user" ? personText(name) : name);
 
 /** Return the subjects that match a text. Not everybody is suggested, so the text itself is offered too. */
-function suggest({ users, groups }, text) {
+function suggest(subjects, text) {
   const matches = matcher(text);
-  const known = [...groups.map((name) => ({ kind: "group", name })), ...users.map((name) => ({ kind: "user", name }))];
-  const found = known.filter((each) => matches(each.name) || matches(textOf(each)));
+  const found = listOf(subjects).filter((each) => matches(each.name) || matches(textOf(each)));
   // The first exact match is the subject that the text stands for unless another is chosen.
   // Users choose their display names, so those must not push a user name down.
   function rank({ kind, name }) {
@@ -37,6 +37,22 @@ function suggest({ users, groups }, text) {
   found.sort((a, b) => rank(a) - rank(b));
   const typed = !POSSIBLE_NAME.test(text) || found[0]?.name === text ? [] : ["user", "group"].map((kind) => ({ kind, name: text, isTyped: true }));
   return [...found.slice(0, MAX_SUGGESTIONS), ...typed];
+}
+
+/**
+ * Return the `{kind, name}` that the picker's value stands for. Another letter case counts if only one name has it.
+ * A display name never does, because anybody can choose any. `lookUp(name)` resolves to the subjects with such a name.
+ */
+export async function resolveSubject(value, offered, lookUp) {
+  const name = value.name.trim();
+  const named = (subjects, test) => listOf(subjects).filter((each) => test(each.name) && each.kind === (value.kind ?? each.kind));
+  const exact = (subjects) => named(subjects, (each) => each === name).at(-1);
+  if (exact(offered)) return exact(offered);
+  const found = await lookUp(name);
+  if (exact(found)) return exact(found);
+  const similar = named(found, (each) => each.toLowerCase() === name.toLowerCase());
+  if (similar.length > 1) throw new Error(`Several names match: ${similar.map((each) => `the ${each.kind} ${each.name}`).join(", ")}. Enter one of them exactly.`);
+  return similar[0] ?? { kind: value.kind ?? "user", name };
 }
 
 /**

@@ -7,7 +7,7 @@ import { useLoad } from "../common/hooks.js";
 import { join, nameOf, parentOf } from "../common/paths.js";
 import { html, useState } from "../common/preact.js";
 import { notify } from "../common/toasts.js";
-import { Check, Field } from "../common/widgets.js";
+import { Check, Field, Problem } from "../common/widgets.js";
 import { isPrivate, modeWith } from "../files/kinds.js";
 import { checkedName, createNewFolder, markModified } from "../files/operations.js";
 import { stat } from "../files/stat.js";
@@ -155,6 +155,7 @@ function MoveAndGrantForm({ file, access, onMoved }) {
     if (access.owner !== access.user) return null;
     return losersOf(file);
   }, [isClosed]);
+  if (error && error.status !== 403) return html`<${Problem} error=${error} />`;
   if (error || losers === null) return html`<p class="hint">To share this file with a person, copy it to your own folder and share the copy.</p>`;
 
   /** @type {(subject: string, level: string, values: {folder: string}) => Promise<void>} */
