@@ -7,6 +7,7 @@ import pytest
 from playwright.sync_api import expect
 
 from callfs.client import Client
+from tests.acceptance.test_permission_levels import call
 from tests.support.accessibility import assert_accessible
 from tests.support.browser import PHONE, button, dialog, entry, select, set_constant, sign_in
 
@@ -187,19 +188,34 @@ def test_empty_trash(blank, start_daemon):
         sign_in(blank, daemon.origin, key, "trash")
         expect(names(blank)).to_have_text(["renamed", "c", "own", "b", "a"])
         button(blank, "Empty trash").click()
-        expect(dialog(blank)).to_contain_text("3 items will be deleted for good")
+        expect(dialog(blank)).to_contain_text("2 items will be deleted for good")
+        expect(dialog(blank)).to_contain_text("You may not delete 1 upload of yours.")
         expect(dialog(blank)).to_contain_text("The trash keeps 2 items that other users deleted, unless")
         button(dialog(blank), "Delete permanently").click()
         blank.wait_for_selector("text=Deleted 2 items permanently. Took back own")
         expect(names(blank)).to_have_text(["own", "b", "a"])
         blank.get_by_label("Select all").check()
         button(blank.locator(".trash-bar"), "Delete permanently").click()
-        expect(dialog(blank)).to_contain_text("Other users deleted 2 of them.")
-        button(dialog(blank), "Delete permanently").click()
-        expect(blank.get_by_role("alert")).to_contain_text("Under firm retention: /firm/b")
-        expect(blank.get_by_role("alert")).to_contain_text("No permission: /private/team/a")
+        expect(blank.get_by_role("alert")).to_contain_text("Firm retention protects 2 items.")
+        expect(blank.get_by_role("alert")).to_contain_text("Only a manager can delete /private/team/a permanently.")
         left = [item.entry.path for item in admin.history("/", recursive=True)]
         assert left == ["/firm/b", "/firm/own", "/home/dana/live", "/private/team/a"]
+
+
+def test_an_editor_is_not_promised_the_files_of_others(blank, daemon, alice, bob, carol, home):
+    for folder, uploader in (("mixed", alice), ("own", bob)):
+        bob.post(f"{home}/{folder}/")
+        uploader.stored(f"{home}/{folder}/a")
+    alice.stored(f"{home}/hers")
+    call(carol, "PATCH", f"/v1/grants{home}", grants={"user:bob": "write"})
+    for name in ("mixed", "own", "hers"):
+        assert bob.request("DELETE", f"/v1/files{home}/{name}?recursive=true").status == 204
+    sign_in(blank, daemon.origin, daemon.keys["bob"], f"trash{home}")
+    button(blank, "Empty trash").click()
+    expect(dialog(blank)).to_contain_text(f"{home}/own will be deleted for good")
+    expect(dialog(blank)).to_contain_text(f"Only a manager can delete {home}/hers permanently.")
+    button(dialog(blank), "Delete permanently").click()
+    expect(names(blank)).to_have_text(["hers", "mixed"])
 
 
 def test_an_administrator_empties_only_what_they_deleted(blank, daemon, alice, admin, home):

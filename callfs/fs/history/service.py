@@ -165,6 +165,17 @@ class History:
         scan = partial(search.scan, path, recursive, kinds=kinds or HISTORY_KINDS, by_time=by_time)
         return await self._page(f"newest {path}" if by_time else f"list {path}", scan, kinds, cursor, limit)
 
+    async def purgeable(self, items: Sequence[Item]) -> set[str]:
+        """Return the hidden paths of the items from :meth:`list` that their principal may purge."""
+        permitted, only_if_own = [], []
+        for item in items:
+            if isinstance(item, FoundItem) and item.access and not item.is_firm and item.access.may_destroy(0):
+                permitted.append(item)
+                if item.inode.is_directory and not item.access.may_destroy(foreign_entries=1):
+                    only_if_own.append(item.inode.id)
+        mixed = await self._context.metadata.with_foreign_entries(only_if_own) if only_if_own else ()
+        return {item.hidden_path for item in permitted if item.inode.id not in mixed}
+
     async def shortages(self, principal: Principal, item: Item) -> tuple[str, ...]:
         """Return the shortages that can purge an entry which the principal has just deleted, before it expires."""
         period = item.retained.expires_at - item.retained.at

@@ -213,6 +213,7 @@ class HistoryItem(Entry, frozen=True, kw_only=True):
     :param written_at: when it did so, by the server's clock.
     :param first_written_at: when the file got its first content, likewise.
     :param firm: whether the item cannot be purged before it expires.
+    :param may_purge: present if you can purge the item now.
     :param partial: whether a part of the deleted tree has been purged.
     :param stranded: present for your file in another user's private directory, as you could last read it. You can
         download it, or restore a copy to a destination.
@@ -225,6 +226,7 @@ class HistoryItem(Entry, frozen=True, kw_only=True):
     expires_at: DateTime
     firm: bool
     partial: bool
+    may_purge: bool | UnsetType = UNSET
     stranded: bool | UnsetType = UNSET
     device: Device
     written_by: Device | UnsetType = UNSET
@@ -375,7 +377,9 @@ class HistoryResource:
                 by_time=order == "newest",
             )
             devices = self._history.devices(request.principal)
-            listing = _page(request, [await self._item(item, devices) for item in page.items], page.cursor)
+            purgeable = await self._history.purgeable(page.items)
+            items = [await self._item(item, devices, item.hidden_path in purgeable) for item in page.items]
+            listing = _page(request, items, page.cursor)
             if _cursor(request) is None:
                 listing = await self._with_losses(request, listing, None)
             return compress_listing(request.headers, json_response(request, listing, headers=NO_STORE))
@@ -583,7 +587,7 @@ class HistoryResource:
         await _check_query_only(request, (_SUBJECT,))
         await self._trash_access.revoke(request.principal, request.path, _SUBJECT.of(request) or "")
 
-    async def _item(self, item: Item, devices: _Devices) -> HistoryItem:
+    async def _item(self, item: Item, devices: _Devices, may_purge: bool) -> HistoryItem:
         edits, actor = edits_of(item.inode), item.retained.actor
         if isinstance(item, StrandedFile):  # its owner must learn nothing else about the directory
             edits, actor = (), Actor(actor.user)
@@ -596,6 +600,7 @@ class HistoryResource:
             retained_by=item.retained.user,
             expires_at=rfc3339(item.retained.expires_at),
             firm=item.is_firm,
+            may_purge=may_purge or UNSET,
             partial=item.retained.is_partial and item.inode.is_directory,
             stranded=isinstance(item, StrandedFile) or UNSET,
             device=await _device(devices, actor),

@@ -152,7 +152,6 @@ export async function restoreAll(items, options) {
 export async function purgeAll(items, options, words = ["delete", "Deleting"]) {
   const [purged, incomplete, withdrawn] = [[], [], []];
   await runAll(outermostFirst(items).reverse(), words, options, async (item) => {
-    if (item.stranded) throw new Error("In another member's private folder");
     const result = await call("DELETE", urlOf(item.path, { version: item.version, with_versions: true }, "history"));
     if (result.purged && (result.protected || result.denied)) incomplete.push(item.path);
     else if (result.purged) purged.push(item);

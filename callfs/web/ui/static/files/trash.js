@@ -2,7 +2,7 @@
 
 import { get, urlOf } from "../common/api.js";
 import { confirm } from "../common/dialogs.js";
-import { countText, dateText, durationText, numberText, sizeText } from "../common/format.js";
+import { countText, dateText, durationText, numberText, sentence, sizeText } from "../common/format.js";
 import { useLoad, useTitle } from "../common/hooks.js";
 import { Name } from "../common/name.js";
 import { isWithin, parentOf } from "../common/paths.js";
@@ -35,13 +35,6 @@ async function loadItems(scope, version, wanted, signal) {
   return { items, hasMore: Boolean(cursor) };
 }
 
-/** Return a function that says whether the user manages an item, by role, ownership or grant. */
-function useManages(me) {
-  const grants = useLoad((signal) => get("shared", signal)).data?.items ?? [];
-  const isGranted = (item) => grants.some(({ path, level }) => level === "manage" && isWithin(item.path, path));
-  return (item) => me.level === "manage" && (me.is_admin || (item.owner === me.user && !me.is_restricted) || isGranted(item));
-}
-
 const MAX_LOSSES = 1000;
 
 async function loadLosses(scope, signal) {
@@ -57,7 +50,9 @@ async function loadLosses(scope, signal) {
 
 /** The items that were purged before they expired. */
 function Losses({ scope }) {
-  const { losses = [], isPartial } = useLoad((signal) => loadLosses(scope, signal), [scope]).data ?? {};
+  const { data, error } = useLoad((signal) => loadLosses(scope, signal), [scope]);
+  const { losses = [], isPartial } = data ?? {};
+  if (error) return html`<p class="warning">Could not check whether items were purged early. ${sentence(error.message)}</p>`;
   const columns = [
     ["Path", (loss) => html`<bdi>${loss.path}</bdi>`],
     ["Size", (loss) => (isFolder(loss) ? "Folder" : sizeText(loss.size))],
@@ -119,6 +114,18 @@ function Row({ item, isInFolder, isSelected, onToggle, onRestore, onPurge, onTak
   `;
 }
 
+const pathOrCount = (items) => (items.length === 1 ? items[0].path : labelOf(items));
+
+/** Say why items stay in the trash. */
+function keptText(items) {
+  const firm = items.filter((item) => item.firm);
+  const denied = items.filter((item) => !item.firm);
+  const sentences = [];
+  if (firm.length) sentences.push(`Firm retention protects ${pathOrCount(firm)}.`);
+  if (denied.length) sentences.push(`Only a manager can delete ${pathOrCount(denied)} permanently.`);
+  return sentences.join(" ");
+}
+
 function Trash({ me, scope, version }) {
   const [text, setText] = useState("");
   const [shown, setShown] = useState(ROWS_PER_STEP);
@@ -127,7 +134,6 @@ function Trash({ me, scope, version }) {
   /** The description of the action in progress. */
   const [status, setStatus] = useState("");
   const result = useLoad((signal) => loadItems(scope, version, wantsAll ? Infinity : shown, signal), []);
-  const manages = useManages(me);
   const { items = [], hasMore } = result.data ?? {};
   const matches = useMemo(() => {
     const isMatch = pathMatcher(text);
@@ -167,16 +173,24 @@ function Trash({ me, scope, version }) {
     return true;
   }
   async function purgeItems(chosen, title, isPartial, note) {
-    const others = chosen.filter((item) => !isOwn(item));
+    const destroyed = chosen.filter((item) => item.may_purge);
+    const takenBack = chosen.filter(mayTakeBack);
+    const others = destroyed.filter((item) => !isOwn(item));
+    const kept = keptText(chosen.filter((item) => !item.may_purge && !mayTakeBack(item)));
+    if (!destroyed.length && !takenBack.length) {
+      notifyError(new Error("Nothing was deleted."), [kept, note].filter(Boolean));
+      return false;
+    }
     const warning = [
-      `${chosen.length === 1 ? chosen[0].path : labelOf(chosen)} will be deleted for good, with all earlier versions.`,
-      others.length > 0 && (chosen.length > 1 ? `Other users deleted ${numberText(others.length)} of them.` : "Another user deleted it."),
-      "This cannot be undone.",
-      chosen.some(mayTakeBack) && "Uploads of yours that you may not delete become private instead.",
+      destroyed.length > 0 && `${pathOrCount(destroyed)} will be deleted for good, with all earlier versions.`,
+      others.length > 0 && (destroyed.length > 1 ? `Other users deleted ${numberText(others.length)} of them.` : "Another user deleted it."),
+      destroyed.length > 0 && "This cannot be undone.",
+      takenBack.length > 0 && `You may not delete ${countText(takenBack.length, "upload")} of yours. Uploads that only you have written become private instead.`,
+      kept,
       note,
     ];
-    if (!(await confirm(title, warning.filter(Boolean).join(" "), "Delete permanently"))) return false;
-    await purgeAll(chosen, { isPartial, setStatus });
+    if (!(await confirm(title, warning.filter(Boolean).join(" "), destroyed.length ? "Delete permanently" : "Take back"))) return false;
+    await purgeAll([...destroyed, ...takenBack], { isPartial, setStatus });
     return true;
   }
   async function takeBack(item) {
@@ -202,13 +216,13 @@ function Trash({ me, scope, version }) {
 
   const isOwn = (item) => item.retained_by === me.user;
   const mayPurge = !version && me.level === "manage";
-  const mayTakeBack = (item) => !version && !item.stranded && item.owner === me.user && !isPrivate(item) && (item.firm || !manages(item));
+  const mayTakeBack = (item) => !version && !item.stranded && item.owner === me.user && !isPrivate(item) && !item.may_purge;
   const row = (item) => html`
     <${Row}
       key=${keyOf(item)} item=${item} isInFolder=${Boolean(version)} isSelected=${selection.has(keyOf(item))}
       onToggle=${() => toggle(item)} onRestore=${action(() => restoreItems([item]))}
       onTakeBack=${mayTakeBack(item) && action(() => takeBack(item))}
-      onPurge=${mayPurge && !item.firm && !item.stranded && manages(item) && action(() => purgeItems([item], "Delete permanently?"))}
+      onPurge=${item.may_purge && action(() => purgeItems([item], "Delete permanently?"))}
     />
   `;
   function list() {
