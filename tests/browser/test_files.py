@@ -300,7 +300,7 @@ def test_download_of_a_large_selection(page, alice, home):
     assert sum(not each.is_dir() for each in ZipFile(download.value.path()).infolist()) == 40
     select(page, f"{0:0250}")
     button(page, "Download").click()
-    expect(page.get_by_role("alert")).to_contain_text("Too many items")
+    expect(page.get_by_role("alert")).to_contain_text("the limit is 30, and you have selected 39")
 
 
 def test_only_permitted_actions_are_offered(page, alice, bob, admin, home):

@@ -53,11 +53,18 @@ def test_move_with_conflicts(page, admin, home, before):
     assert_accessible(page)
     for name, choice in (("box", "Keep both"), ("a.txt", "Replace"), ("b.txt", "Keep both"), ("d.txt", "Skip")):
         answer(page, name, choice)
-    page.wait_for_selector("text=Moved 3 items. Skipped 1 item.")
+    page.wait_for_selector("text=Moved 3 items. Skipped 1 item. New names: box (2), b (2).txt.")
     new = {path for path, content in contents(admin, home).items() if content == b"new"}
     assert new == {"/a.txt", "/b (2).txt", "/box (2)/c", "/from/d.txt"}
     assert button(page, "Undo").count() == 0, "moving the saved file back would take its versions along"
     assert len(list(admin.history(f"{home}/a.txt"))) == 1
+
+
+@pytest.mark.parametrize(("verb", "past"), [("Move", "Moved"), ("Copy", "Copied")])
+def test_the_notice_has_the_new_name(page, before, verb, past):
+    transfer(page, verb, "a.txt")
+    answer(page, "a.txt", "Keep both")
+    expect(page.locator(".toast")).to_contain_text(f"{past} a.txt. New name: a (2).txt.")
 
 
 def test_a_move_over_a_private_file_stays_private(page, alice, bob, home, before):

@@ -9,7 +9,7 @@ import { nameOf, parentOf } from "../common/paths.js";
 import { notify } from "../common/toasts.js";
 import { runCopy } from "./copies.js";
 import { isFolder } from "./kinds.js";
-import { forEach, labelOf } from "./operations.js";
+import { forEach, labelOf, newNamesText } from "./operations.js";
 import { stat } from "./stat.js";
 
 /**
@@ -77,5 +77,5 @@ async function copyAndDeleteOne(move, fail) {
 export async function copyAndDelete(moves) {
   // The server runs only a few copies for each user.
   const done = await forEach(moves, ["move", "Copying and deleting"], copyAndDeleteOne, 1);
-  if (done.length) notify(`Copied ${labelOf(done)}, and deleted the ${done.length === 1 ? "original" : "originals"}.`);
+  if (done.length) notify(`Copied ${labelOf(done)}, and deleted the ${done.length === 1 ? "original" : "originals"}.${newNamesText(done)}`);
 }

@@ -2,12 +2,13 @@
 
 import { ApiError, call, createFolder, get, request, urlOf } from "../common/api.js";
 import { confirm, showForm } from "../common/dialogs.js";
-import { countText, durationText } from "../common/format.js";
+import { countText, durationText, numberText } from "../common/format.js";
 import { Store } from "../common/hooks.js";
 import { inParallel } from "../common/parallel.js";
 import { commonParent, join, nameOf, parentOf } from "../common/paths.js";
 import { html } from "../common/preact.js";
 import { notify, notifyError } from "../common/toasts.js";
+import { trackUnfinished } from "../common/unfinished.js";
 import { Field } from "../common/widgets.js";
 import { showRestoredAccess } from "../sharing/deleted.js";
 import { isFolder } from "./kinds.js";
@@ -15,6 +16,7 @@ import { isFolder } from "./kinds.js";
 // Proxies such as nginx refuse longer request lines by default.
 const MAX_URL_LENGTH = 8000;
 const MAX_POLICY_QUERIES = 20;
+const MAX_NEW_NAMES = 3;
 
 /** Changes whenever this tab has modified the tree. */
 export const modified = new Store(0);
@@ -23,8 +25,17 @@ export const markModified = () => modified.set(modified.value + 1);
 /** The descriptions of the actions in progress. */
 export const running = new Store([]);
 addEventListener("beforeunload", (event) => running.value.length && event.preventDefault());
+trackUnfinished(() => running.value.map(({ text }) => `${text.replace(/…$/, "")} has not finished, and stops if you sign out.`).join(" "));
 
 export const labelOf = (entries) => (entries.length === 1 ? entries[0].name : countText(entries.length, "item"));
+
+/** Return a sentence, after a space, with the new names of the entries that have one at their `destination`. */
+export function newNamesText(entries) {
+  const names = entries.filter(({ name, destination }) => nameOf(destination) !== name).map(({ destination }) => nameOf(destination));
+  if (!names.length) return "";
+  const more = names.length > MAX_NEW_NAMES ? ` and ${numberText(names.length - MAX_NEW_NAMES)} more` : "";
+  return ` ${names.length === 1 ? "New name" : "New names"}: ${names.slice(0, MAX_NEW_NAMES).join(", ")}${more}.`;
+}
 
 /** Run `job` on each entry, and report those that fail. Return the results of the others. `limit` bounds the concurrent jobs. */
 export async function forEach(entries, [verb, activity], job, limit) {
@@ -102,9 +113,15 @@ export async function download(entries, isWholeFolder) {
   const folder = commonParent(entries.map(({ path }) => path));
   if (entries.length === 1) return saveAs(urlOf(first.path, isFolder(first) ? { archive: "zip" } : { download: true }));
   const entry = isWholeFolder ? undefined : entries.map(({ path }) => path.slice(join(folder, "").length));
-  const url = urlOf(folder, { archive: "zip", entry });
-  if (url.href.length <= MAX_URL_LENGTH) return saveAs(url);
-  throw new Error("Too many items are selected for one archive. Select fewer, or select everything in the folder.");
+  const url = urlOf(folder, { archive: "zip" });
+  for (const [index, name] of (entry ?? []).entries()) {
+    url.searchParams.append("entry", name);
+    if (url.href.length > MAX_URL_LENGTH) {
+      const limit = `With names of this length, the limit is ${numberText(index)}, and you have selected ${numberText(entries.length)}.`;
+      throw new Error(`Too many items are selected for one archive. ${limit} Select fewer, or download a whole folder, which has no limit.`);
+    }
+  }
+  saveAs(url);
 }
 
 /** Describe what the history policies do with entries that are deleted. */

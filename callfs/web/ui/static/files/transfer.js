@@ -11,7 +11,7 @@ import { conflictResolver, withFreeName } from "./conflicts.js";
 import { startCopy } from "./copies.js";
 import { copyAndDelete } from "./copy-and-delete.js";
 import { isFolder, isPrivate } from "./kinds.js";
-import { describeDeletion, forEach, labelOf } from "./operations.js";
+import { describeDeletion, forEach, labelOf, newNamesText } from "./operations.js";
 import { stat } from "./stat.js";
 
 const LOOKUPS_AT_ONCE = 20;
@@ -92,7 +92,7 @@ export async function move(entries, folder) {
     await call("PATCH", urlOf(path), { destination, overwrite });
     return entry;
   });
-  const text = `${moved.length ? `Moved ${labelOf(moved)}.` : ""}${skippedText(movable, steps)}`.trim();
+  const text = `${moved.length ? `Moved ${labelOf(moved)}.` : ""}${skippedText(movable, steps)}${newNamesText(moved)}`.trim();
   // Moving a saved file back would take the document's links and versions along.
   const canUndo = moved.length > 0 && !replaces;
   if (text) notify(text, canUndo ? () => undoMove(moved) : undefined);
@@ -145,5 +145,6 @@ export async function copy(entries, folder) {
   const chosen = await confirmCopy(sourcesOf(steps), folder);
   if (!chosen) return;
   const note = chosen.private.length ? " Copies of private items are private." : "";
-  await startCopy({ directory: folder, entries: sourcesOf(steps), share: chosen.share }, note + skippedText(entries, steps));
+  const names = newNamesText(steps.map(({ entry, path }) => ({ name: entry.name, destination: path })));
+  await startCopy({ directory: folder, entries: sourcesOf(steps), share: chosen.share }, note + skippedText(entries, steps) + names);
 }
