@@ -6,7 +6,7 @@ import pytest
 from playwright.sync_api import expect
 
 from benchmarks.pages import fill
-from tests.support.browser import button, entry, sign_in, wait_for
+from tests.support.browser import button, entry, set_constant, sign_in, wait_for
 from tests.support.daemon import Daemon
 
 COUNT = 12_000
@@ -27,8 +27,9 @@ def names(node):
 @pytest.fixture
 def page(blank, node, names):
     blank.clock.install()
+    set_constant(blank, "files/listing.js", "MAX_HELD", 5000)
     sign_in(blank, node.origin, node.keys["carol"], "/large")
-    blank.wait_for_selector(f"text={len(names):,} items, in byte order")
+    blank.wait_for_selector(f"text={len(names):,} items")
     # Before it follows the changes, the page pauses for a multiple of the time that the listing took.
     blank.clock.fast_forward("02:00")
     return blank
@@ -66,6 +67,24 @@ def test_filter_and_sort_cover_all_entries(page, names):
     page.fill("#search", "")
     page.click("[data-sort=name][data-order=up]")
     expect(page.locator("#entry-0 .name")).to_have_text(names[-1])
+
+
+def test_an_unsorted_list_says_so_and_can_be_sorted(page):
+    expect(page.locator("#unsorted")).to_contain_text("10 comes before 2")
+    button(page, "Sort anyway").click()
+    page.wait_for_selector("[data-sort=name][data-order=up]")
+    expect(page.locator("#entry-0")).to_be_visible()
+    expect(page.locator("#unsorted")).to_have_count(0)
+
+
+def test_by_default_such_a_folder_is_sorted(blank, node):
+    for name in ("!10", "!2"):
+        node.client("carol").stored(f"/large/{name}")
+    sign_in(blank, node.origin, node.keys["carol"], "/large")
+    expect(blank.locator("#note")).to_contain_text("items")
+    expect(blank.locator("#entry-0 .name")).to_have_text("!2")
+    for name in ("!10", "!2"):
+        node.client("carol").delete(f"/large/{name}")
 
 
 def test_live_update(page, node, names):

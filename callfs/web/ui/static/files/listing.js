@@ -13,7 +13,7 @@ import { order as preferredOrder } from "./preferences.js";
 
 const FIRST_PAGE_SIZE = 100;
 const PAGE_SIZE = 1000;
-const MAX_HELD = 5000;
+const MAX_HELD = 50_000;
 const MAX_CACHED_PAGES = 4;
 const RECENT_FILES = 100;
 const RETRY_MS = 3000;

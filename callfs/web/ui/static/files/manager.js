@@ -18,7 +18,7 @@ import { isFolder, may } from "./kinds.js";
 import { keyOf, Listing } from "./listing.js";
 import * as operations from "./operations.js";
 import { FolderCards } from "./places.js";
-import { layout, systemFiles } from "./preferences.js";
+import { layout, order, systemFiles } from "./preferences.js";
 import { copy, move } from "./transfer.js";
 import { Viewer } from "./viewer.js";
 
@@ -71,12 +71,22 @@ function DestinationBar({ isMove, entries, listing }) {
   `;
 }
 
-function summaryOf({ isLoading, total, count, filter, search, sorted, isIncomplete }) {
+function summaryOf({ isLoading, total, count, filter, search, isIncomplete }) {
   if (isLoading) return `${search ? "Searching" : "Loading"}…`;
   if (!total) return "";
   if (search) return countText(total, "match", "matches");
   if (filter) return `${numberText(count)} of ${countText(total, "item")}. Press Enter to search everywhere.`;
-  return `${countText(total, "item")}${sorted ? "" : ", in byte order"}${isIncomplete ? ". Older changes are not listed." : ""}`;
+  return `${countText(total, "item")}${isIncomplete ? ". Older changes are not listed." : ""}`;
+}
+
+/** Says that a long listing is in the server's order, and offers the user's. */
+function Unsorted({ listing }) {
+  return !listing.sorted && !listing.isLoading && listing.total > 0 && html`
+    <div class="banner" id="unsorted">
+      <span>This list is too long to sort automatically, so 10 comes before 2, and Z before a.</span>
+      <button onClick=${() => listing.arrange({ order: order.value })}>Sort anyway</button>
+    </div>
+  `;
 }
 
 function SystemFiles({ listing: { systemCount } }) {
@@ -175,6 +185,7 @@ export function FileManager({ me, places, page, folder, query }) {
       <div id="panes">
         <div id="listing">
           ${listing.error && html`<p class="problem banner" role="alert">${sentence(listing.error.message)}</p>`}
+          <${Unsorted} listing=${listing} />
           <${Columns} listing=${listing} selection=${selection} onSelect=${select} hasHeadings=${!isGrid && !isNarrow} />
           ${isEmpty && html`<div id="no-entries"><${NoEntries} ...${{ listing, me, places }} /></div>`}
           <${Entries} ...${{ listing, isGrid, linked, selection, shortcuts }} onSelect=${select} onOpen=${open} onMenu=${openMenu} viewed=${query.view} />
