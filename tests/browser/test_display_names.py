@@ -8,7 +8,7 @@ from callfs.client import Client
 from tests.browser.test_admin_accounts import submit
 from tests.browser.test_admin_health import row
 from tests.browser.test_sharing import share
-from tests.support.browser import PHONE, button, dialog, entry, sign_in, window
+from tests.support.browser import DESKTOP, PHONE, button, dialog, entry, sign_in, window
 
 
 def assert_verbatim(field):
@@ -41,7 +41,9 @@ def test_from_the_console_to_the_account_page(browser, blank, start_daemon):
         for label in ("New password", "Repeat it"):
             page.get_by_label(label).fill("long enough")
         button(page, "Save and sign in").click()
-        page.get_by_role("link", name="Zoë Müller").click()
+        page.get_by_role("link", name="Account", exact=True).click()
+        page.set_viewport_size(DESKTOP)
+        expect(page.locator("#account")).to_have_text("Zoë Müller")
         for text, shown in (("<b>Zoë</b>", "<b>Zoë</b>"), ("", "zoe")):
             button(page, "Change display name").click()
             page.get_by_role("textbox", name="Display name").fill(text)

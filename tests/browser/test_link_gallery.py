@@ -10,7 +10,7 @@ from playwright.sync_api import expect
 from callfs.web.ui.ordering import natural_key
 from tests.acceptance.test_link_previews import share, uses
 from tests.acceptance.test_permission_levels import call
-from tests.browser.samples import silence
+from tests.browser.samples import brightness, silence, transparent
 from tests.support.accessibility import assert_accessible
 from tests.support.browser import DESKTOP, PHONE, button, wait_for, window
 from tests.support.images import photo, plain
@@ -215,3 +215,38 @@ def test_pages_are_accessible_and_fit(browser, daemon, alice, album, viewport):
         for target in (link, f"{link}/#1.jpg", limited, f"{link}/1.jpg", f"{link}/4.webm"):
             page.goto(daemon.origin + target)
             assert_accessible(page)
+
+
+@pytest.mark.parametrize("name", [HOSTILE, "sound.wav"], ids=["picture", "player"])
+def test_the_viewer_says_that_access_has_ended(blank, url, alice, carol, album, name):
+    alice.stored(f"{album}/sound.wav", silence(1))  # a video would be in the cache because of its poster
+    blank.goto(url)
+    if "/public/" in url:
+        call(carol, "PATCH", f"/v1/grants{album}", grants={"anyone": None})
+    else:
+        [link] = call(alice, "GET", f"/v1/links?path={album}")["links"]
+        assert alice.request("DELETE", f"/v1/links/{link['id']}").status == 204
+    tile(blank, name).click()
+    notice = blank.locator("#viewer-notice")
+    expect(notice).to_contain_text("no longer public" if "/public/" in url else "may have been revoked")
+    expect(notice.get_by_role("link")).to_have_count(0)
+    if "/public/" not in url:
+        shown = notice.inner_text()
+        blank.reload()
+        assert shown == f"{blank.inner_text('h1')}. {blank.inner_text('h1 + p')}"
+
+
+def test_an_expired_link_says_so(blank, daemon, alice, nobody, album):
+    link = share(alice, album, expiry_seconds=1)
+    wait_for(blank, lambda: nobody.request("HEAD", link).status == 410)
+    blank.goto(daemon.origin + link)
+    expect(blank.locator("main")).to_have_text("This link has expired Ask the sender for a new link.")
+
+
+def test_a_transparent_picture_has_a_background(blank, daemon, alice, home):
+    alice.stored(f"{home}/a.png", transparent())
+    blank.emulate_media(color_scheme="dark")
+    blank.goto(daemon.origin + share(alice, home))
+    wait_for(blank, lambda: brightness(tile(blank, "a.png").locator("img")) > 150)
+    tile(blank, "a.png").click()
+    wait_for(blank, lambda: brightness(blank.locator("#stage img")) > 150)

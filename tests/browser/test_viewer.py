@@ -3,7 +3,7 @@
 import pytest
 from playwright.sync_api import expect
 
-from tests.browser.samples import picture
+from tests.browser.samples import brightness, picture, transparent
 from tests.support.accessibility import assert_accessible
 from tests.support.browser import PHONE, button, dialog, enter_key, entry, sign_in, wait_for, window
 
@@ -304,6 +304,82 @@ def test_unsaved_text_survives_an_expired_session(blank, daemon, alice, admin, h
     button(blank.locator("#editor"), "Save").click()
     expect(blank.locator("#editor [role=status]")).to_have_text("Saved")
     assert alice.content(path) == b"mine"
+
+
+def test_unsaved_text_survives_a_sign_out_in_another_tab(page, daemon, alice, home):
+    path = store(alice, f"{home}/a.txt", b"first")
+    start_editing(page, "a.txt", "mine")
+    other = page.context.new_page()
+    other.goto(daemon.origin)
+    other.click("#sign-out")
+    expect(dialog(other)).to_contain_text("Another tab has unsaved changes to a.txt.")
+    button(dialog(other), "Sign out").click()
+    expect(page.locator("#editor [role=alert]")).to_contain_text("Your session has ended.")
+    enter_key(other, daemon.keys["carol"])
+    expect(page.locator("#editor [role=alert]")).to_contain_text("carol is now signed in.")
+    button(page.locator("#editor"), "Save").click()
+    other.click("#sign-out")
+    button(dialog(other), "Sign out").click()
+    enter_key(other, daemon.keys["alice"])
+    expect(page.locator("#editor [role=alert]")).to_have_count(0)
+    assert alice.content(path) == b"first"
+    button(page.locator("#editor"), "Save").click()
+    expect(page.locator("#editor [role=status]")).to_have_text("Saved")
+    assert alice.content(path) == b"mine"
+
+    wait_for(other, lambda: other.evaluate("navigator.locks.query().then(({ held }) => !held.length)"))
+    other.click("#sign-out")
+    expect(page.locator("#editor")).to_have_count(0)
+
+
+def test_a_save_whose_response_was_lost_is_no_conflict(page, alice, home):
+    path = store(alice, f"{home}/a.txt", b"first")
+    start_editing(page, "a.txt", "mine")
+
+    def lose(route):
+        if route.request.method == "PUT":
+            route.fetch()
+            route.abort()
+        else:
+            route.fallback()
+
+    page.route("**/v1/files/**", lose)
+    button(page, "Save").click()
+    expect(page.locator("#editor [role=alert]")).to_have_text("Cannot reach the server.")
+    page.unroute("**/v1/files/**")
+    page.get_by_label("Content").fill("mine, and more")
+    button(page, "Save").click()
+    expect(page.locator("#editor [role=status]")).to_have_text("Saved")
+    assert alice.content(path) == b"mine, and more"
+
+
+@pytest.mark.parametrize("name", ["a.png", "a.webm"])
+def test_a_failed_request_is_not_blamed_on_the_format(page, alice, home, name):
+    page.route(f"**/v1/files/**/{name}*", lambda route: route.abort())
+    alice.stored(f"{home}/{name}", picture())
+    entry(page, name).click()
+    expect(page.locator("#viewer .notice p")).to_have_text("Cannot reach the server.")
+
+
+def test_a_transparent_picture_has_a_background(page, alice, home):
+    page.emulate_media(color_scheme="dark")
+    store(alice, f"{home}/a.png", transparent(), "image/png")
+    wait_for(page, lambda: brightness(entry(page, "a.png").locator("img")) > 150)
+    entry(page, "a.png").click()
+    wait_for(page, lambda: brightness(page.locator(".stage img")) > 150)
+
+
+def test_a_notification_does_not_cover_a_document(page, alice, home):
+    page.set_viewport_size(PHONE)
+    for name in ("a" * 100, "b"):
+        store(alice, f"{home}/{name}.txt", b"line\n" * 100)
+    page.wait_for_selector("text=2 items")
+    entry(page, "a" * 100 + ".txt").click()
+    button(page.locator("#viewer"), "Delete").click()
+    button(page.get_by_role("dialog", name="Delete a"), "Delete").click()
+    shows(page, "b.txt")
+    document, toast = (page.locator(f"#viewer {each}").bounding_box() for each in ("pre", ".toast"))
+    assert document["y"] + document["height"] <= toast["y"]
 
 
 @pytest.mark.parametrize("encoding", ["utf-16", "cp1252"])

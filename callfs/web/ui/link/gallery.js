@@ -51,8 +51,9 @@ function render() {
   if (!isCounted && next?.dataset.view.startsWith("?thumbnail")) new Image().src = sourcesOf(next)[0];
 }
 
-function showGap(text) {
+function showGap(text, isRefused = false) {
   part("notice").hidden = !text;
+  part("instead").style.display = isRefused ? "none" : "";
   part("notice").querySelector("p").textContent = text;
 }
 

@@ -15,6 +15,9 @@ function onFailure(image, recover) {
 
 // A tile without a picture shows the icon behind it.
 for (const image of document.querySelectorAll(".grid img")) {
+  const markLoaded = () => image.classList.add("loaded");
+  if (image.naturalWidth) markLoaded();
+  else image.addEventListener("load", markLoaded);
   onFailure(image, async () => {
     // A hidden image would never load lazily.
     Object.assign(image, { hidden: true, loading: "eager" });

@@ -4,7 +4,7 @@ import { ScannedDevice } from "./account/device-settings.js";
 import { firstFolder, isLimited, resume, session, signOut } from "./account/session.js";
 import { Invitation, returnFromProvider, SignIn } from "./account/sign-in.js";
 import { closeDialogs } from "./common/dialogs.js";
-import { useEvent, useLoad } from "./common/hooks.js";
+import { useEvent, useLoad, useMedia } from "./common/hooks.js";
 import { Icon, LOGO_URL } from "./common/icons.js";
 import { Name } from "./common/name.js";
 import { displayNames, loadDisplayNames, shortName } from "./common/people.js";
@@ -44,6 +44,7 @@ function Page({ me, places }) {
 
 function Menu({ me, places }) {
   const { page, path } = route.use();
+  const isPhone = useMedia("(max-width: 44rem)");
   const current = page || (placeOf(path, places) ?? { path: places.home }).path;
   const item = (name, icon, text) => html`
     <a id=${name} href="#${name}" aria-current=${page === name ? "page" : undefined}><${Icon} name=${icon} /><span>${text}</span></a>
@@ -65,7 +66,7 @@ function Menu({ me, places }) {
       ${["write", "manage"].includes(me.level) && item("trash", "trash", "Trash")}
       ${!isLimited(me) && item("devices", "phone", "Devices")}
       ${me.is_admin && item("admin", "shield", "Admin")}
-      ${item("account", "user", shortName(me.user))}
+      ${item("account", "user", isPhone ? "Account" : shortName(me.user))}
       <button id="sign-out" onClick=${signOut}><${Icon} name="signOut" />Sign out</button>
     </nav>
   `;
@@ -113,11 +114,11 @@ function App() {
 let user;
 session.addEventListener("change", () => {
   const { me, hasExpired } = session.value;
+  // The viewer would reopen on top of the editor after signing in.
+  const { page, path, query } = route.value;
+  if (user && me?.user !== user && query.view) navigate(hrefOf(path, { ...query, view: undefined }, page), { replace: true });
   if (hasExpired) {
     closeDialogs();
-    // The viewer would reopen on top of the editor after signing in.
-    const { page, path, query } = route.value;
-    if (user && query.view) navigate(hrefOf(path, { ...query, view: undefined }, page), { replace: true });
     if (uploads.busy) uploads.pause();
   } else if (me?.user !== user) {
     closeDialogs({ all: true });

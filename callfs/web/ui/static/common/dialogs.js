@@ -34,20 +34,20 @@ export function Modal({ title, tools, onClose, children, ...attributes }) {
   `;
 }
 
-/** The `{close, holdsWork}` of each open dialog. */
+/** The `{close, holdsWork, outlastsUser}` of each open dialog. */
 const mounted = new Set();
 
-/** Dismiss the dialogs. Those that hold unsaved work stay open, unless `all` is set. */
+/** Dismiss the dialogs. Those that hold unsaved work stay open. With `all`, only those that outlast their user do. */
 export function closeDialogs({ all = false } = {}) {
-  for (const { close, holdsWork } of [...mounted].reverse()) if (all || !holdsWork) close();
+  for (const { close, holdsWork, outlastsUser } of [...mounted].reverse()) if (!(all ? outlastsUser : holdsWork)) close();
 }
 route.addEventListener("change", () => closeDialogs());
 
 /** Render `view(close)` outside the page. Resolve to the value passed to `close`. */
-export function mount(view, { holdsWork = false } = {}) {
+export function mount(view, { holdsWork = false, outlastsUser = false } = {}) {
   const container = document.body.appendChild(document.createElement("div"));
   return new Promise((resolve) => {
-    const dialog = { close, holdsWork };
+    const dialog = { close, holdsWork, outlastsUser };
     function close(value) {
       mounted.delete(dialog);
       render(null, container);

@@ -11,6 +11,8 @@ const NO_SOUND = "This browser finds no sound that it can play in this video.";
 const INCOMPLETE = "This picture seems to be damaged, so a part of it may be missing.";
 const FIRST_PAGE = "If this file has several pages, this is only the first.";
 const STAND_IN = "This browser cannot show the original, so this is a still preview.";
+const NOT_PUBLIC = "This file has been moved or deleted, or is no longer public.";
+const UNREACHABLE = "Cannot reach the server.";
 
 // Chromium reports its decoded audio with a delay.
 const SOUND_SECONDS = 0.5;
@@ -68,17 +70,45 @@ export async function pictureGap(image, { format, isFallback }) {
 }
 
 /**
+ * Return why the server refuses a file of a link, in the words of its error page, or "" if it does not.
+ * An element does not reveal why it has failed. The file's page has the same checks, and is not a use of the link.
+ * @param {string} source
+ */
+async function refusalOf(source) {
+  try {
+    const response = await fetch(`${new URL(source).pathname}?preview=true`, { headers: { Accept: "text/html" }, cache: "no-store" });
+    if (response.ok) return "";
+    // An error in JSON can contain the file's name, which must not be read as markup.
+    const markup = response.headers.get("Content-Type")?.startsWith("text/html") ? await response.text() : "";
+    const page = new DOMParser().parseFromString(markup, "text/html");
+    const advice = page.querySelector("h1 + .quiet");
+    if (advice) return `${page.title}. ${advice.textContent}`;
+    return response.status === 404 ? NOT_PUBLIC : `The server returned status ${response.status}. Try again later.`;
+  } catch {
+    return UNREACHABLE;
+  }
+}
+
+/**
  * Call `report` with the finding for a picture or player on the page of a link. Remove an element that shows nothing.
  * @param {HTMLImageElement | HTMLMediaElement} media
  * @param {{fallbacks: string[], format?: string}} file the further URLs to try for a picture, and its format
- * @param {(gap: string) => void} report
+ * @param {(gap: string, isRefused?: boolean) => void} report `isRefused` says that a download would fail too.
  */
 export function watchMedia(media, { fallbacks, format }, report) {
+  /** @type {(gap: string, showsNothing: boolean) => Promise<void>} */
+  async function fail(gap, showsNothing) {
+    if (showsNothing) media.style.visibility = "hidden";
+    const refusal = await refusalOf(media.src);
+    if (!media.isConnected) return;
+    if (showsNothing) media.remove();
+    report(refusal || gap, Boolean(refusal));
+  }
   if (media instanceof HTMLMediaElement) {
     watchPlayer(media, (gap) => {
       if (!media.isConnected) return;
-      if (media.error && !media.played.length) media.remove();
-      report(gap);
+      if (media.error) fail(gap, !media.played.length);
+      else report(gap);
     });
     return;
   }
@@ -93,10 +123,7 @@ export function watchMedia(media, { fallbacks, format }, report) {
     const next = fallbacks.shift();
     isFallback = true;
     if (next) image.src = next;
-    else {
-      image.remove();
-      report(CANNOT_SHOW);
-    }
+    else fail(CANNOT_SHOW, true);
   }
   image.addEventListener("load", onLoad);
   image.addEventListener("error", onError);

@@ -1,7 +1,6 @@
 // A PDF document in the viewer.
 
 import { request, urlOf } from "../common/api.js";
-import { BUSY_MESSAGE } from "../common/busy.js";
 import { sizeText } from "../common/format.js";
 import { useLoad } from "../common/hooks.js";
 import { html, useState } from "../common/preact.js";
@@ -34,19 +33,20 @@ function Framed({ entry }) {
 function FirstPage({ entry, reason }) {
   const [state, setState] = useState("loading");
   const src = urlOf(entry.path, { thumbnail: screenRendition(), etag: entry.etag }).href;
-  const { retry, isWaiting, isBusy } = useRetry(src);
-  if (isBusy) return html`<${Notice} entry=${entry} text=${BUSY_MESSAGE} />`;
+  const { retry, isWaiting, refusal } = useRetry(src);
+  if (refusal) return html`<${Notice} entry=${entry} text=${refusal} />`;
   return html`
     ${state !== "failed" && !isWaiting && html`<img class="document" src=${src} alt="The first page" onLoad=${() => setState("shown")} onError=${() => retry() || setState("failed")} />`}
     <${Notice} entry=${entry} text=${state === "shown" ? `${reason} This is only the first page.` : reason} canOpen=${navigator.pdfViewerEnabled} />
   `;
 }
 
+// Phones and tablets that have a PDF viewer use it only for a whole tab. Their frames show one page, or none.
+export const canFramePdf = () => navigator.pdfViewerEnabled && !matchMedia("(pointer: coarse)").matches;
+
 /** @param {{entry: Entry}} properties */
 export function Pdf({ entry }) {
-  // Phones and tablets that have a PDF viewer use it only for a whole tab. Their frames show one page, or none.
-  const canFrame = navigator.pdfViewerEnabled && !matchMedia("(pointer: coarse)").matches;
-  if (!canFrame) return html`<${FirstPage} entry=${entry} reason="This browser cannot show a whole PDF here." />`;
+  if (!canFramePdf()) return html`<${FirstPage} entry=${entry} reason="This browser cannot show a whole PDF here." />`;
   if (entry.size <= MAX_FRAMED_BYTES) return html`<${Framed} entry=${entry} />`;
   return html`<${FirstPage} entry=${entry} reason="A PDF of ${sizeText(entry.size)} is too large to show here." />`;
 }

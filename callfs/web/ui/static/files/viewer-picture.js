@@ -1,7 +1,6 @@
 // A picture in the viewer.
 
 import { urlOf } from "../common/api.js";
-import { BUSY_MESSAGE } from "../common/busy.js";
 import { html, useState } from "../common/preact.js";
 import { isSafariOnly, isVector, isWebImage, kindOf, mayBeAnimated, mayHavePages } from "./kinds.js";
 import { LARGEST_RENDITION, screenRendition } from "./pictures.js";
@@ -39,8 +38,8 @@ export function Picture({ entry, isFullSize, onLoaded }) {
   const [loaded, setLoaded] = useState();
   const [gap, setGap] = useState();
   const src = [...sourcesOf(entry, isFullSize), loaded].find((each) => each && !failed.includes(each));
-  const { retry, isWaiting, isBusy } = useRetry(src);
-  if (!src || isBusy) return html`<${Notice} entry=${entry} text=${isBusy ? BUSY_MESSAGE : CANNOT_SHOW} />`;
+  const { retry, isWaiting, refusal } = useRetry(src);
+  if (!src || refusal) return html`<${Notice} entry=${entry} text=${refusal ?? CANNOT_SHOW} />`;
   async function onLoad({ target: image }) {
     setLoaded(src);
     onLoaded();

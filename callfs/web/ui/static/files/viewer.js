@@ -1,7 +1,6 @@
 // The viewer. The file is part of the URL, so Back closes it.
 
 import { urlOf } from "../common/api.js";
-import { BUSY_MESSAGE } from "../common/busy.js";
 import { Modal } from "../common/dialogs.js";
 import { numberText, sizeText } from "../common/format.js";
 import { useLoad } from "../common/hooks.js";
@@ -35,8 +34,8 @@ const isViewable = (entry) => !isFolder(entry) && may("read", entry);
 
 function Player({ entry }) {
   const src = urlOf(entry.path).href;
-  const { retry, isWaiting, isBusy } = useRetry(src);
-  if (isBusy) return html`<${Notice} entry=${entry} text=${BUSY_MESSAGE} />`;
+  const { retry, isWaiting, refusal } = useRetry(src);
+  if (refusal) return html`<${Notice} entry=${entry} text=${refusal} />`;
   return isWaiting ? html`<span class="spinner" role="progressbar" aria-label="Loading" />` : html`<${Media} ...${{ entry, src, retry }} />`;
 }
 
