@@ -7,6 +7,7 @@ const TENTHS = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
 const DAY = new Intl.DateTimeFormat(undefined, { dateStyle: "medium" });
 const TIME = new Intl.DateTimeFormat(undefined, { timeStyle: "short" });
 const MINUTE = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "short" });
+const SECOND = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium" });
 
 /** Format a size: "3.2 MB". */
 export function sizeText(bytes) {
@@ -17,6 +18,9 @@ export function sizeText(bytes) {
 
 /** Format a timestamp, with the time of day if `precise`. */
 export const dateText = (text, precise = false) => (precise ? MINUTE : DAY).format(new Date(text));
+
+/** Format a timestamp to the second. */
+export const exactDateText = (text) => SECOND.format(new Date(text));
 
 /** Format a timestamp for a list: the time if it is today, and otherwise the date. */
 export function shortDateText(text) {

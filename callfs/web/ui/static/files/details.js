@@ -1,22 +1,19 @@
 // The details panel: the attributes, tags, versions and access of one entry.
 
-import { call, get, request, urlOf } from "../common/api.js";
-import { confirm, showForm } from "../common/dialogs.js";
+import { call, get, urlOf } from "../common/api.js";
+import { showForm } from "../common/dialogs.js";
 import { countText, dateText, sizeText } from "../common/format.js";
 import { useLoad } from "../common/hooks.js";
-import { usePages } from "../common/pages.js";
 import { nameOf } from "../common/paths.js";
 import { personText } from "../common/people.js";
 import { html, useLayoutEffect, useRef } from "../common/preact.js";
-import { notify } from "../common/toasts.js";
 import { Action, Field, Loaded, Tool } from "../common/widgets.js";
 import { AccessList, useAccess } from "../sharing/access.js";
 import { share } from "../sharing/share.js";
-import { authorText } from "./device-names.js";
 import { hasThumbnail, isFolder, may } from "./kinds.js";
-import { markModified, restore, saveAs } from "./operations.js";
 import { stat } from "./stat.js";
 import { Thumbnail } from "./thumbnail.js";
+import { Versions } from "./versions.js";
 
 function FolderSize({ entry }) {
   const { data } = useLoad((signal) => get(urlOf(entry.path, { history: false }, "usage"), signal), [entry]);
@@ -53,37 +50,6 @@ function Tags({ entry, tags, onChanged }) {
     ${tags.length ? html`<ul class="items">${tags.map(item)}</ul>` : html`<p class="hint">No tags.</p>`}
     ${may("write", entry) && html`<button onClick=${add}>Add a tag</button>`}
   `;
-}
-
-function Versions({ entry }) {
-  const { path, name } = entry;
-  const result = usePages((cursor) => urlOf(path, { cursor }, "history"), "items", [path, entry.etag]);
-  async function download({ version }) {
-    // The session cookie does not cover the history, so the browser cannot download it directly.
-    const content = await (await request("GET", urlOf(path, { version }, "history"))).blob();
-    const url = URL.createObjectURL(new Blob([content], { type: "application/octet-stream" }));
-    saveAs(url, name);
-    setTimeout(() => URL.revokeObjectURL(url), 60_000);
-  }
-  async function bringBack(item) {
-    const text = `${name} gets its content from ${dateText(item.mtime, true)}. The current content becomes a version.`;
-    if (!(await confirm("Restore this version?", text, "Restore", () => restore(item, { overwrite: true })))) return;
-    markModified();
-    notify(`Restored a version of ${name}.`);
-  }
-  const item = (each) => html`
-    <li key=${each.version}>
-      <span>${dateText(each.mtime, true)}<small>${sizeText(each.size)}, ${each.kind} by <bdi>${authorText(each.retained_by, each.device)}</bdi></small></span>
-      <${Action} run=${() => download(each)}>Download<//>
-      <${Action} run=${() => bringBack(each)}>Restore<//>
-    </li>
-  `;
-  function list(items) {
-    const files = items.filter((each) => !isFolder(each)).sort((a, b) => b.retained_at.localeCompare(a.retained_at));
-    if (files.length) return html`<ul class="items" aria-label="Versions">${files.map(item)}</ul>`;
-    return html`<p class="hint">No earlier versions. The folder's policy decides whether they are kept.</p>`;
-  }
-  return html`<h3>Versions</h3><${Loaded} result=${result}>${list}<//>${result.more}`;
 }
 
 function Sections({ entry }) {

@@ -27,8 +27,10 @@ function decode(bytes, contentType) {
 }
 
 /** Return `{text, etag, encoding, looksBinary, hasBom, newline, hasMixedNewlines}`. The lines of `text` end with "\n". */
-export async function readText(path, signal) {
-  const response = await request("GET", urlOf(path), { signal });
+export const readText = async (path, signal) => textOf(await request("GET", urlOf(path), { signal }));
+
+/** Like `readText`, for the response to a download. */
+export async function textOf(response) {
   if (Number(response.headers.get("X-CallFS-Size")) > MAX_TEXT_BYTES) {
     response.body.cancel();
     throw new Error(`Text files of more than ${sizeText(MAX_TEXT_BYTES)} cannot be shown. Download the file instead.`);
