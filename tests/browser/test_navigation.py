@@ -123,7 +123,7 @@ def test_labels_fit_on_small_phones_and_tiles_name_their_folder(blank, daemon, a
     for width in (390, 320):
         blank.set_viewport_size(PHONE | {"width": width})
         expect(button(blank, "More")).to_be_visible()
-        boxes = blank.locator("#menu, #menu > a:not(#account) span, [role=toolbar], [role=toolbar] .tool")
+        boxes = blank.locator("#menu, #menu > a span, [role=toolbar], [role=toolbar] .tool")
         assert boxes.evaluate_all(clipped) == []
     button(blank, "Grid view").click()
     blank.fill("#search", "tax-return")
