@@ -193,18 +193,26 @@ async def access_for_write(
 
 
 async def confine(
-    metadata: IMetadataStore, principal: Principal, path: str, directory: str, preconditions: Preconditions
+    metadata: IMetadataStore,
+    principal: Principal,
+    path: str,
+    directory: str,
+    preconditions: Preconditions,
+    is_private: bool,
 ) -> Preconditions:
     """
-    Add the condition that ``path`` is written inside a private directory.
+    Add the condition that ``path`` is written inside a directory.
 
-    :raises callfs.errors.PreconditionFailed: ``directory`` is not a private directory above ``path``.
+    :param is_private: whether the directory must also be private.
+    :raises callfs.errors.PreconditionFailed: ``directory`` is not such a directory above ``path``.
     """
     access = await access_for_write(metadata, principal, path, preconditions)
     found = next((inode for inode in access.chain if inode.path == directory), None)
     if found is None and access.level < Level.READ:
         check_may_create(access, path)  # the directory may be there, hidden from this user
-    if found is None or not found.is_directory or found.mode & OTHERS_MAY_READ:
+    if not is_private and (found is None or not found.is_directory):
+        raise PreconditionFailed(f"the directory {directory} was moved or removed; nothing was stored")
+    if found is None or not found.is_directory or (is_private and found.mode & OTHERS_MAY_READ):
         raise PreconditionFailed(
             f"the private directory {directory} was moved, removed or made public; nothing was stored. "
             "Check that the destination is private before you try again"

@@ -76,9 +76,11 @@ class Session(msgspec.Struct, frozen=True):
         """Return the principal's access to the deepest inode of a path that they can see."""
         return access.access_to(self._context.metadata, self.principal, path)
 
-    def confine(self, path: str, directory: str, preconditions: Preconditions) -> Operation[Preconditions]:
+    def confine(
+        self, path: str, directory: str, preconditions: Preconditions, is_private: bool = True
+    ) -> Operation[Preconditions]:
         """See :func:`callfs.fs.access.confine`."""
-        return access.confine(self._context.metadata, self.principal, path, directory, preconditions)
+        return access.confine(self._context.metadata, self.principal, path, directory, preconditions, is_private)
 
     # Reading.
 

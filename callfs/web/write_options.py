@@ -44,6 +44,12 @@ IF_PRIVATE = (
         "The percent-encoded path of an ancestor. 412 unless it is still a private directory.",
     ),
 )
+IF_DIRECTORY = (
+    Parameter(
+        "X-CallFS-If-Directory",
+        "The percent-encoded path of an ancestor. 412 unless it is still a directory.",
+    ),
+)
 IF_READABLE = (
     Parameter(
         "X-CallFS-If-Readable",
@@ -100,12 +106,14 @@ PLACEMENT_PARAMETERS = (
 )
 """The query parameters that correspond to :data:`PLACEMENT`, in the same order."""
 
+IF_ANCESTOR = IF_PRIVATE + IF_DIRECTORY
 CONDITIONS = ETAGS + DATE + LOCK_TOKENS
 CHECKS = DIGESTS + MD5 + LENGTH
 _ATTRIBUTES = TYPE + STORED + TAGS + MODE + READERS + MTIME + OC_MTIME
-ALL = CONDITIONS + IF_PRIVATE + IF_READABLE + CHECKS + RANGE + _ATTRIBUTES + PLACEMENT
+ALL = CONDITIONS + IF_ANCESTOR + IF_READABLE + CHECKS + RANGE + _ATTRIBUTES + PLACEMENT
 
 
+_ANCESTOR_HEADERS = frozenset(option.name.lower() for option in IF_ANCESTOR)
 _METADATA_PREFIX = "x-callfs-meta-"
 _PLACEMENT_NAMES = {
     header.name.lower(): parameter.name for header, parameter in zip(PLACEMENT, PLACEMENT_PARAMETERS, strict=True)
@@ -199,7 +207,7 @@ class WriteOptions:
         if spec.preconditions.if_unmodified_since is not None:
             with suppress(FileNotFound, PermissionDenied):
                 conditions = conditional.resolve_date(conditions, await session.stat(path))
-        if "x-callfs-if-private" in request.headers and IF_PRIVATE[0] in self.honors:
+        if not _ANCESTOR_HEADERS.isdisjoint(request.headers) and IF_PRIVATE[0] in self.honors:
             conditions = await confine(request, session, path, conditions)
         return spec if conditions is spec.preconditions else replace(spec, preconditions=conditions)
 
@@ -210,13 +218,13 @@ _ON_EVERY_REQUEST = "rclone's --header and davfs2's add_header send these with e
 _NO_BODY = {"they describe the request's own body, which is not the file": CHECKS}
 
 FILE = WriteOptions(
-    honors=CONDITIONS + IF_PRIVATE + CHECKS + TYPE + STORED + TAGS + MODE + READERS + MTIME + PLACEMENT,
+    honors=CONDITIONS + IF_ANCESTOR + CHECKS + TYPE + STORED + TAGS + MODE + READERS + MTIME + PLACEMENT,
     refuses=_WHOLE_FILE,
     ignores=_OWNCLOUD,
 )
 COPY = WriteOptions(
     is_copy=True,
-    honors=CONDITIONS + IF_PRIVATE + READERS + PLACEMENT,
+    honors=CONDITIONS + IF_ANCESTOR + READERS + PLACEMENT,
     refuses={
         "a copy has the whole content of its source": RANGE,
         "a copy has the tags and user metadata of its source; change them with PATCH": TAGS,
@@ -225,12 +233,12 @@ COPY = WriteOptions(
     ignores=_NO_BODY | _OWNCLOUD | {"a copy has those of its source, and clients send them unasked": TYPE + STORED},
 )
 DIRECTORY = WriteOptions(
-    honors=CONDITIONS + IF_PRIVATE + MODE + READERS,
+    honors=CONDITIONS + IF_ANCESTOR + MODE + READERS,
     refuses={"a directory can't have tags or user metadata": TAGS, "it applies only to files": MTIME},
     ignores=_NO_BODY | _OWNCLOUD | {"a directory has no content": RANGE + TYPE + STORED + PLACEMENT},
 )
 TUS = WriteOptions(
-    honors=CONDITIONS + IF_PRIVATE + DIGESTS + MD5 + TAGS + MODE + READERS + MTIME + PLACEMENT,
+    honors=CONDITIONS + IF_ANCESTOR + DIGESTS + MD5 + TAGS + MODE + READERS + MTIME + PLACEMENT,
     refuses={"declare the size in Upload-Length, and send parts with Upload-Offset": RANGE},
     ignores=_OWNCLOUD
     | {"they describe the request, not the file; tus has its own headers": LENGTH + TYPE + STORED},
@@ -239,7 +247,7 @@ LINK = WriteOptions(
     honors=ETAGS + DATE + CHECKS + TYPE,
     refuses=_WHOLE_FILE
     | {
-        "the link's directory decides who can read an upload": IF_PRIVATE + MODE + READERS,
+        "the link's directory decides who can read an upload": IF_ANCESTOR + MODE + READERS,
         "an anonymous sender cannot choose it": TAGS + MTIME + PLACEMENT,
     },
     ignores=_OWNCLOUD
@@ -249,17 +257,17 @@ LINK = WriteOptions(
     },
 )
 WEBSOCKET = WriteOptions(
-    honors=CONDITIONS + IF_PRIVATE + CHECKS + TAGS + MODE + READERS + MTIME + PLACEMENT,
+    honors=CONDITIONS + IF_ANCESTOR + CHECKS + TAGS + MODE + READERS + MTIME + PLACEMENT,
     refuses=_WHOLE_FILE,
     ignores=_OWNCLOUD | {"they describe the handshake, to which browsers add Cache-Control": TYPE + STORED},
 )
 WEBDAV_FILE = WriteOptions(
-    honors=IF_PRIVATE + CHECKS + TYPE + STORED + TAGS + MODE + READERS + MTIME + OC_MTIME + PLACEMENT,
+    honors=IF_ANCESTOR + CHECKS + TYPE + STORED + TAGS + MODE + READERS + MTIME + OC_MTIME + PLACEMENT,
     native=CONDITIONS,
     refuses=_WHOLE_FILE,
 )
 WEBDAV_DIRECTORY = WriteOptions(
-    honors=IF_PRIVATE + MODE + READERS + MTIME + OC_MTIME,
+    honors=IF_ANCESTOR + MODE + READERS + MTIME + OC_MTIME,
     native=CONDITIONS,
     ignores=_NO_BODY | {"a directory has no content": RANGE + TYPE + STORED, _ON_EVERY_REQUEST: TAGS + PLACEMENT},
 )
@@ -269,7 +277,7 @@ WEBDAV_COPY = WriteOptions(
     native=CONDITIONS,
     refuses={
         "a copy has the whole content of its source": RANGE,
-        "copy with copy_from instead": IF_PRIVATE,
+        "copy with copy_from instead": IF_ANCESTOR,
         "a copy has the tags and user metadata of its source; change them with PATCH": TAGS,
         "a copy can't be given a mode; to make it private, send X-CallFS-Readers: private": MODE,
     },
@@ -283,7 +291,7 @@ BACKGROUND_COPY = WriteOptions(
     is_copy=True,
     honors=READERS,
     refuses={
-        "a copy of several entries has no conditions; copy one file with copy_from": CONDITIONS + IF_PRIVATE,
+        "a copy of several entries has no conditions; copy one file with copy_from": CONDITIONS + IF_ANCESTOR,
         "a copy has the content and attributes of its source": RANGE + TAGS + MODE + MTIME,
         "the policy of its directory places a copy": PLACEMENT,
     },
@@ -291,7 +299,7 @@ BACKGROUND_COPY = WriteOptions(
 )
 _S3_REFUSES: dict[str, Options] = {
     **_WHOLE_FILE,
-    "the bucket decides who can read an object": IF_PRIVATE + MODE + READERS,
+    "the bucket decides who can read an object": IF_ANCESTOR + MODE + READERS,
     "use x-amz-tagging and x-amz-meta-* instead": TAGS,
     "an object gets the time of its upload": MTIME,
     "the policy of its directory places an object": PLACEMENT,
@@ -382,10 +390,16 @@ def parse_mtime(text: str, field: str = "mtime") -> int:
 
 
 async def confine(request: Request, session: Session, path: str, conditions: Preconditions) -> Preconditions:
-    """Add the condition of ``X-CallFS-If-Private``, if any, for an entry that will be at ``path``."""
-    if "x-callfs-if-private" not in request.headers:
-        return conditions
-    return await session.confine(path, conditional.private_directory(request.headers, path), conditions)
+    """Add the conditions of :data:`IF_ANCESTOR`, if any, for an entry that will be at ``path``."""
+    required = [
+        (conditional.required_ancestor(request.headers, option.name, path), option in IF_PRIVATE)
+        for option in IF_ANCESTOR
+        if option.name.lower() in request.headers
+    ]
+    # The commit checks only the last directory. That is the inner one, which moves with the outer one.
+    for directory, is_private in sorted(required):
+        conditions = await session.confine(path, directory, conditions, is_private)
+    return conditions
 
 
 def with_readable(headers: Mapping[str, str], conditions: Preconditions) -> Preconditions:

@@ -1,4 +1,4 @@
-"""The precondition ``X-CallFS-If-Private``."""
+"""The preconditions ``X-CallFS-If-Private`` and ``X-CallFS-If-Directory``."""
 
 from urllib.parse import quote
 
@@ -40,6 +40,21 @@ def test_the_directory_must_exist_and_be_private(alice, home, private, kind):
     alice.made(private)
     assert write("third").refused(412, "PRECONDITION_FAILED")
     assert alice.names(private) == []
+
+
+@pytest.mark.parametrize("kind", WRITES)
+def test_a_required_directory_is_not_recreated(alice, home, private, kind):
+    source, inner = alice.stored(f"{home}/source"), f"{private}/inner"
+    alice.made(inner)
+
+    def write(name):
+        headers = condition(private) | {"X-CallFS-If-Directory": quote(inner)}
+        return WRITES[kind](alice, f"{inner}/new/{name}", source, headers)
+
+    assert write("first").status == 201
+    alice.patch(inner, destination=f"{private}/moved")
+    assert write("second").refused(412, "PRECONDITION_FAILED")
+    assert alice.names(private) == ["moved"]
 
 
 def test_it_does_not_permit_a_resumable_upload_to_overwrite(alice, private):

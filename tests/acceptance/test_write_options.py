@@ -56,6 +56,7 @@ PROBES = {
     "If-Unmodified-Since": Guard("Mon, 01 Jan 2001 00:00:00 GMT", needs_file=True),
     "If": None,  # see the test of lock tokens
     "X-CallFS-If-Private": Guard("{bucket}", "{bucket}/private"),
+    "X-CallFS-If-Directory": Guard("{bucket}/missing", "{bucket}/private"),
     "X-CallFS-If-Readable": Guard("true"),
     "Content-Digest": Guard(f"sha-256=:{encoded('sha256', OLD)}:", f"sha-256=:{encoded('sha256', CONTENT)}:"),
     "Repr-Digest": Guard(f"sha-512=:{encoded('sha512', OLD)}:", f"sha-512=:{encoded('sha512', CONTENT)}:"),
@@ -432,7 +433,7 @@ IN_SFTP = {
     "test_exclusive_creation": write_options.ETAGS[1:],
     "test_an_edit_needs_an_unchanged_file": write_options.ETAGS[:1] + write_options.DATE,
     "test_a_locked_directory": write_options.LOCK_TOKENS,
-    "test_a_private_directory_that_moves": write_options.IF_PRIVATE,
+    "test_a_private_directory_that_moves": write_options.IF_ANCESTOR,
     "test_a_write_at_an_offset": write_options.RANGE,
     "test_a_requested_mode_is_a_umask": write_options.MODE + write_options.READERS,
     "test_the_modification_time": write_options.MTIME + write_options.OC_MTIME,

@@ -102,18 +102,18 @@ def write_preconditions(headers: Mapping[str, str], is_if_evaluated: bool = Fals
     )
 
 
-def private_directory(headers: Mapping[str, str], path: str) -> str:
+def required_ancestor(headers: Mapping[str, str], name: str, path: str) -> str:
     """
-    Return the directory that ``X-CallFS-If-Private`` requires to be private for ``path`` to be written.
+    Return the directory that a header such as ``X-CallFS-If-Private`` requires for ``path`` to be written.
 
     :raises BadRequest: it is not an ancestor of ``path``.
     """
-    value = headers["x-callfs-if-private"]
+    value = headers[name.lower()]
     if value.isascii() and value.startswith("/"):
         directory, _ = paths.from_url(value.encode())
         if directory in paths.ancestors(path):
             return directory
-    raise BadRequest("X-CallFS-If-Private must be the percent-encoded path of a directory above the written entry")
+    raise BadRequest(f"{name} must be the percent-encoded path of a directory above the written entry")
 
 
 def resolve_date(given: Preconditions, inode: Inode | None) -> Preconditions:
