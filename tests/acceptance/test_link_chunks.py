@@ -127,7 +127,21 @@ def test_a_last_request_that_is_repeated_after_a_crash_stores_one_file(start_dae
     with closing(node.client("alice")) as alice:
         assert (stored["name"], alice.names("/inbox")) == ("f (2)", ["f", "f (2)"])
         assert alice.request("GET", tus.UPLOADS).json()["uploads"] == []
-    eventually(lambda: finish_alone(node, url).status == 410)
+    eventually(lambda: finish_alone(node, f"{url}-other").status == 410)
+    assert finish_alone(node, url).json()["file"] == stored
+
+
+def test_a_repeated_put_stores_one_file(alice, nobody, home):
+    link = new_link(alice, home, max_uses=2)
+
+    def put(upload):
+        return nobody.request("PUT", f"{link}/f?rename=true&upload={upload}", b"x")
+
+    names = [put(upload).json()["name"] for upload in "aabba"]
+    assert names == ["f", "f", "f (2)", "f (2)", "f"]
+    eventually(lambda: put("c").status == 410)
+    assert put("b").json()["name"] == "f (2)"
+    assert alice.names(home) == ["f", "f (2)"]
 
 
 def finish_alone(daemon, url):

@@ -113,7 +113,7 @@ async def _refusal(context: FileContext, principal: Principal, inode: Inode, ter
     )
 
 
-async def find(context: FileContext, tokens: LinkTokens, token: str) -> FoundLink:
+async def find(context: FileContext, tokens: LinkTokens, token: str, allows_used: bool = False) -> FoundLink:
     random, signature = parse_token(token)
     link = await context.metadata.get_link(token_hash(random))
     if link is None or not tokens.is_authentic(random, signature, link):
@@ -121,7 +121,7 @@ async def find(context: FileContext, tokens: LinkTokens, token: str) -> FoundLin
     inode = await link_target(context, link)
     if context.credential_time() >= context.link_lifetime.end_of(link):
         raise LinkExpired("the link has expired")
-    if link.used_at is not None:
+    if link.used_at is not None and not allows_used:
         raise LinkUsed("the link has been used")
     creator, readable = await authorize(context, link, inode)
     return FoundLink(link, readable, random, creator)

@@ -140,16 +140,17 @@ class SharedLinks:
     def _is_lasting(self, link: Link) -> bool:
         return is_lasting(link.terms, self.lifetime.end_of(link) - link.created_at)
 
-    async def find(self, token: str) -> FoundLink:
+    async def find(self, token: str, allows_used: bool = False) -> FoundLink:
         """
         Find a link without consuming it.
 
+        :param allows_used: also find a link without remaining uses. No further use can be claimed.
         :raises callfs.errors.LinkNotFound: the link is unknown or forged, or its creator's account or key has
             ended, or its creator could no longer create it.
         :raises callfs.errors.LinkExpired: the link has expired.
         :raises callfs.errors.LinkUsed: the link has been redeemed.
         """
-        return await links.find(self._context, self._tokens, token)
+        return await links.find(self._context, self._tokens, token, allows_used)
 
     async def check_creator(self, found: FoundLink) -> None:
         """Raise :class:`callfs.errors.LinkNotFound` if the link's creator has lost access since it was found."""

@@ -1,11 +1,10 @@
 """
-Stores the file of an upload in chunks once, whichever processes receive its last request and the repetitions.
+Stores the file of a repeatable upload once, whichever processes receive its last request and the repetitions.
 
 One process at a time holds the claim to store the file. Before each command, it records the ID that the file will
 have. After a crash or a lost response, the existence of that inode therefore shows whether the command was applied.
 
-For a day, a repetition gets the result on any node, or 404 once the file has changed. A link without remaining
-uses returns 410 instead.
+For a day, a repetition gets the result on any node, or 404 once the file has changed.
 """
 
 import hashlib
@@ -35,7 +34,7 @@ _MAX_UNRESOLVED = 16
 
 class SingleWrite:
     """
-    One request's view of the write that ends an upload in chunks.
+    One request's view of the write that ends a repeatable upload.
 
     :param upload: the ID that the visitor has for the upload.
     """

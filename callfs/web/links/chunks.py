@@ -12,7 +12,6 @@ from klein import Klein
 from msgspec import Struct
 from msgspec.structs import replace
 
-from callfs import paths
 from callfs.errors import (
     BadRequest,
     CallFSError,
@@ -37,7 +36,15 @@ from callfs.web import write_options
 from callfs.web.bodies import has_empty_body
 from callfs.web.links.gate import TOKEN_AND_PATH
 from callfs.web.links.guard import masked_errors
-from callfs.web.links.upload import RENAME, LinkUpload, LinkUploadResource, masked_conflicts, wants_rename
+from callfs.web.links.upload import (
+    RENAME,
+    LinkUpload,
+    LinkUploadResource,
+    check_unused,
+    masked_conflicts,
+    result_of,
+    wants_rename,
+)
 from callfs.web.messages import Request, Response
 from callfs.web.query import Parameter
 from callfs.web.routing import Access, Operation, route
@@ -135,11 +142,14 @@ class LinkChunkResource:
                 tracing.enter(replace(origin, user=found.creator.user))
             as_creator = replace(request, principal=found.creator, audit=replace(request.audit))
             single = self._filesystem.links.single_write(found, upload)
+            if found.link.used_at is not None and not is_chunk and (stored := await result_of(single)) is not None:
+                return LinkChunks(upload, stored.size, stored)
+            check_unused(found)
             try:
                 return await self._continue(request, as_creator, found, upload, single)
             except FileNotFound:
                 # An upload is deleted only after its result has been recorded.
-                if is_chunk or (stored := await _result_of(single)) is None:
+                if is_chunk or (stored := await result_of(single)) is None:
                     raise
                 return LinkChunks(upload, stored.size, stored)
 
@@ -199,7 +209,7 @@ class LinkChunkResource:
 
         try:
             async with single.claimed():
-                stored = await _result_of(single) or await publish()
+                stored = await result_of(single) or await publish()
         except InsufficientStorage, QuotaExceeded:
             await remove()  # the chunks may be what takes the space, and one PUT would then succeed
             raise
@@ -228,11 +238,6 @@ class LinkChunkResource:
                 raise InsufficientStorage("there is not enough free space to store this file")
             case _:
                 raise BadRequest("the chunk was refused; check its size and its headers")
-
-
-async def _result_of(single: SingleWrite) -> LinkUpload | None:
-    result = await single.result()
-    return None if result is None else LinkUpload(paths.name(result.path), result.path, result.size)
 
 
 def _refuse_options(request: Request) -> None:

@@ -153,7 +153,11 @@ class LinkGate:
 
 
 async def admit(
-    request: Request, filesystem: Filesystem, limits: LinkLimits, is_embedded: bool = False
+    request: Request,
+    filesystem: Filesystem,
+    limits: LinkLimits,
+    is_embedded: bool = False,
+    allows_used: bool = False,
 ) -> FoundLink:
     """Look up a request's link under the rate limit, which can exempt an unlocked link with unlimited uses."""
     links = filesystem.links
@@ -161,7 +165,7 @@ async def admit(
     def is_exempt(found: FoundLink) -> bool:
         return found.link.terms.max_uses == UNLIMITED_USES and links.is_unlocked(found, link_cookie(request))
 
-    find = partial(links.find, request.captured["token"])
+    find = partial(links.find, request.captured["token"], allows_used)
     return await limits.admit_use(request.client_address, find, is_exempt, is_embedded)
 
 

@@ -5,12 +5,13 @@ from contextlib import contextmanager
 from functools import partial
 
 from klein import Klein
-from msgspec import Struct
+from msgspec import UNSET, Struct, UnsetType
 from msgspec.structs import replace
 
 from callfs import paths
 from callfs.errors import (
     BadRequest,
+    CallFSError,
     Conflict,
     FileAlreadyExists,
     LinkUsed,
@@ -23,7 +24,7 @@ from callfs.fs.filesystem import Filesystem
 from callfs.fs.links.single_write import SingleWrite
 from callfs.fs.types import FoundLink
 from callfs.fs.write.spec import Source, WriteSpec
-from callfs.model import LinkKind
+from callfs.model import UNLIMITED_USES, LinkKind
 from callfs.runtime.unwinding import MustWait, repeat_after_wait
 from callfs.telemetry.metrics import Metrics
 from callfs.web import write_options
@@ -36,6 +37,10 @@ from callfs.web.routing import Access, Operation, route
 from callfs.web.schemas import BYTES
 
 RENAME = Parameter("rename", "true: if the name is taken, add a number to the new file's name.", bool)
+_ONCE = Parameter(
+    "upload",
+    "A random ID for this file. For a day, a repetition returns the first result and stores nothing.",
+)
 
 
 class LinkUpload(Struct):
@@ -44,11 +49,13 @@ class LinkUpload(Struct):
 
     :param name: the file's name, which rename can change.
     :param path: the file's path, in which / is the link's directory.
+    :param remaining: for a PUT with the parameter upload: the number of further files, if that is limited.
     """
 
     name: str
     path: str
     size: int
+    remaining: int | UnsetType = UNSET
 
 
 class LinkUploadResource:
@@ -81,14 +88,14 @@ class LinkUploadResource:
         methods=("PUT",),
         access=Access.PUBLIC,
         status=201,
-        parameters=(RENAME,),
+        parameters=(RENAME, _ONCE),
     )
     @Operation(
         "uploadByLink",
         "links",
         summary="Upload a new file to the directory of a link",
         description="The file belongs to the link's creator. Existing files are never replaced.",
-        errors=(400, 403, 404, 409, 410, 412, 413, 415, 429, 507),
+        errors=(400, 403, 404, 409, 410, 412, 413, 415, 423, 429, 507),
         headers=write_options.LINK.honors,
         captures=TOKEN_AND_PATH,
         body=BYTES,
@@ -97,11 +104,38 @@ class LinkUploadResource:
         """Store a new file under this name in the link's directory."""
         with masked_errors():
             found = await self.admit(request)
-            return await self.publish(request, found, write_options.source_of(request, self._max_upload_bytes))
+            source = write_options.source_of(request, self._max_upload_bytes)
+            if (upload := request.query("upload")) is None:
+                return await self.publish(request, found, source)
+            # The path is a part of the ID, so that a reused ID cannot pass for another file.
+            single = self._links.single_write(found, f"{upload}\0{request.path}")
+            if (stored := await result_of(single)) is None:
+                check_unused(found)
+                async with single.claimed():
+                    stored = await result_of(single) or await self.publish(request, found, source, single)
+            if found.link.terms.max_uses == UNLIMITED_USES:
+                return stored
+            return replace(stored, remaining=await self._remaining(request))
+
+    async def _remaining(self, request: Request) -> int | UnsetType:
+        """Return the number of uses that are neither counted nor claimed. A use is counted after its response."""
+        try:
+            link = (await self._links.find(request.captured["token"], allows_used=True)).link
+        except CallFSError:
+            return UNSET  # the file is stored, so the request must succeed
+        if link.used_at is not None:
+            return 0
+        return max(link.terms.max_uses - link.terms.uses - len(link.terms.claims), 0)
 
     async def admit(self, request: Request) -> FoundLink:
-        """Return a request's link, if the visitor may upload through it."""
-        found = await admit(request, self._filesystem, self._limits)
+        """
+        Return a request's link, if the visitor may upload through it.
+
+        A request that names an upload gets even a used link, because that upload may have taken the last use. The
+        caller must then :func:`check_unused`, unless it returns the earlier result.
+        """
+        may_repeat = request.query("upload") is not None
+        found = await admit(request, self._filesystem, self._limits, allows_used=may_repeat)
         request.audit.path, request.audit.link_of = _path_of(request, found), found.link.created_by
         if found.link.terms.kind is not LinkKind.UPLOAD:
             raise PermissionDenied("this is a download link; it does not accept uploads")
@@ -140,8 +174,8 @@ class LinkUploadResource:
         except LinkUsed:
             if single is None:
                 raise
-            # The claim may be that of an attempt that crashed. If the link is used up, admit() refuses the retry.
-            raise ResourceLocked("the link is currently in use; retry shortly") from None
+            # The claim may be that of an attempt that crashed. If the link is used up, the retry is refused.
+            raise ResourceLocked("other uploads are taking the link's last uses; retry shortly") from None
         stored = False
         try:
             with masked_conflicts():
@@ -168,6 +202,18 @@ class LinkUploadResource:
         self._metrics.link_consumed("success")
         name = paths.name(inode.path)
         return LinkUpload(name, paths.join(paths.parent(request.path), name), inode.size)
+
+
+def check_unused(found: FoundLink) -> None:
+    """Raise :class:`LinkUsed` if a link has no uses left."""
+    if found.link.used_at is not None:
+        raise LinkUsed("the link accepts no more files")
+
+
+async def result_of(single: SingleWrite) -> LinkUpload | None:
+    """Return the file that an earlier request has stored, if any."""
+    result = await single.result()
+    return None if result is None else LinkUpload(paths.name(result.path), result.path, result.size)
 
 
 def _path_of(request: Request, found: FoundLink) -> str:
