@@ -130,8 +130,10 @@ def test_an_upload_through_a_link(blank, proxy, daemon, admin, home, is_patient)
     blank.goto(admin.share(home, upload=True).url.replace(daemon.origin, proxy.origin))
     refused = proxy.on("PUT", "", refuse())
     blank.set_input_files("#files", [{"name": f"{n}", "mimeType": "", "buffer": b"x"} for n in range(6)])
-    expect(blank.locator("#sent")).to_contain_text("the server is busy")
-    if is_patient:
-        proxy.rules.clear()
-    expect(blank.locator("#state")).to_have_text("6 files sent." if is_patient else "0 files sent. 6 failed.")
-    assert is_patient or len(refused) == 4
+    state = "Waiting" if is_patient else "Paused"
+    expect(blank.locator("#state")).to_contain_text(f"{state}, because the server is busy")
+    assert is_patient or len(refused) <= 4
+    proxy.rules.clear()
+    if not is_patient:
+        button(blank, "Resume").click()
+    expect(blank.locator("#state")).to_have_text("6 files sent.")

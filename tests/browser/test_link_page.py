@@ -1,9 +1,10 @@
 """The pages that the recipient of a link sees. ``test_link_gallery.py`` covers previews."""
 
 import json
-from importlib import resources
 from pathlib import Path
 from zipfile import ZipFile
+
+from tests.support.browser import set_constant
 
 
 def test_file_link_with_a_password(blank, daemon, alice, home):
@@ -35,8 +36,7 @@ def test_upload_link_replaces_nothing(blank, daemon, alice, home):
 
 def test_a_large_upload_is_sent_in_chunks_and_survives_a_timeout(blank, admin):
     admin.write("/inbox/film", b"mine")
-    script = (resources.files("callfs.web.ui") / "link/link.js").read_text().replace("64 * 1024 * 1024", "4")
-    blank.route("**/link.js*", lambda route: route.fulfill(body=script, content_type="text/javascript"))
+    set_constant(blank, "uploads/link-target.js", "CHUNK_BYTES", 4)
     chunks = []
 
     def limit(route):

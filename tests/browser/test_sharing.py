@@ -107,7 +107,7 @@ def test_link_options_and_list(page, alice, nobody, home):
     page.keyboard.press("Escape")
     page.click("#links")
     rows = page.get_by_role("row").filter(has_text=f"{home}/box")
-    expect(rows).to_contain_text(["Downloads, with a passwordUnlimited", "Uploads1 of 5 uses"])
+    expect(rows).to_contain_text(["Downloads, with a passwordUnlimited", "Uploads1 file received, 4 more allowed"])
     assert_accessible(page)
     button(rows.last, "Revoke").click()
     button(dialog(page), "Revoke").click()

@@ -58,7 +58,7 @@ def test_upload_and_replace(page, alice, home, folder):
     button(page, "Close").click()
     (folder / "picture.png").write_bytes(b"new")
     page.set_input_files("#pick-folder", str(folder))
-    page.wait_for_selector("text=2 files already exist.")
+    page.wait_for_selector("text=picture.png already exists.")
     assert alice.content(f"{home}/holiday/picture.png") == picture()
     button(page, "Replace").click()
     page.wait_for_selector("text=Uploads finished")
@@ -75,6 +75,7 @@ def test_keep_both(page, alice, bob, home, tmp_path, size):
     expect(page.locator("#uploads")).to_contain_text(re.compile("1 file not uploaded yet.*0 of 1"))
     button(page, "Keep both").click()
     expect(page.locator("#uploads")).to_contain_text(re.compile("Uploads finished.*1 of 1"))
+    expect(page.locator("#uploads")).to_contain_text("a.txt was saved as a (3).txt")
     assert bob.get(f"{home}/a (3).txt").status == 403
     assert [alice.content(f"{home}/a{suffix}.txt") for suffix in ("", " (2)", " (3)")] == [
         b"old",
@@ -105,7 +106,7 @@ def test_a_large_upload_gives_up_and_can_be_retried(page, alice, home, tmp_path,
     refusal = {"status": status, "json": {"code": code, "message": "it is in use"}}
     page.route("**/v1/uploads/*", lambda route: route.fulfill(**refusal))
     page.set_input_files("#pick-files", str(tmp_path / "film"))
-    expect(page.locator("#uploads")).to_contain_text(re.compile("1 upload failed.*it is in use"))
+    expect(page.locator("#uploads")).to_contain_text(re.compile("1 upload failed.*It is in use"))
     page.unroute("**/v1/uploads/*")
     button(page, "Retry").click()
     expect(page.locator("#uploads")).to_contain_text(re.compile("Uploads finished.*1 of 1"))
@@ -263,30 +264,31 @@ def test_pause_and_reload(page, alice, home, tmp_path):
     wait_for(page, lambda: len(offsets) == 3)
     page.on("dialog", lambda dialog: dialog.accept())
     page.reload()
-    page.wait_for_selector("text=film was interrupted")
+    page.wait_for_selector("text=was interrupted")
     page.unroute("**/v1/uploads/*")
     page.on("request", lambda request: offsets.append(request.headers.get("upload-offset", "")))
     page.set_input_files("#uploads input", str(film))
     page.wait_for_selector("text=Uploads finished")
     assert [offset for offset in offsets if offset] == ["0", *[str(SMALL_CHUNK)] * 3]
     assert alice.content(f"{home}/film") == film.read_bytes()
-    assert page.evaluate("localStorage.getItem('callfs-uploads')") is None
+    page.reload()
+    entry(page, "film").wait_for()
+    expect(page.locator("#uploads")).to_have_count(0)
 
 
 def test_finished_upload_of_a_deleted_file(page, alice, home, tmp_path):
     """A finished upload that the page still remembers is repeated if its file is gone."""
     film = tmp_path / "film"
     film.write_bytes(b"film" * 3_000_000)
-    page.evaluate("Storage.prototype.removeItem = () => {}")
+    page.evaluate("() => { IDBObjectStore.prototype.delete = () => {}; }")
     page.set_input_files("#pick-files", str(film))
     page.wait_for_selector("text=Uploads finished")
     assert alice.request("DELETE", f"/v1/files{home}/film").status == 204
     page.reload()
-    page.wait_for_selector("text=film was interrupted")
-    page.set_input_files("#uploads input", str(film))
+    page.wait_for_selector("text=was interrupted")
+    page.set_input_files("#pick-files", str(film))
     page.wait_for_selector("text=Uploads finished")
     assert alice.content(f"{home}/film") == film.read_bytes()
-    assert page.evaluate("localStorage.getItem('callfs-uploads')") is None
 
 
 def test_failure_is_not_reported_as_success(page, admin, home, folder):
@@ -367,7 +369,7 @@ def test_expired_session_pauses_uploads(blank, daemon, alice, admin, home, folde
     sign_in(blank, daemon.origin, key.key, home)
     blank.wait_for_selector("text=This folder is empty")
     held = []
-    blank.route("**/v1/files/**", held.append, times=2)
+    blank.route("**/v1/files/**/*.{png,txt}", held.append, times=2)
     blank.set_input_files("#pick-folder", str(folder))
     wait_for(blank, lambda: len(held) == 2)
     # Without the listing's requests, only the uploads can notice the revocation.
@@ -389,7 +391,7 @@ def test_interrupted_upload_is_shown_only_to_its_user(page, daemon, tmp_path):
     wait_for(page, lambda: held)
     page.on("dialog", lambda dialog: dialog.accept())
     page.reload()
-    page.wait_for_selector("text=film was interrupted")
+    page.wait_for_selector("text=was interrupted")
     page.click("#sign-out")
     enter_key(page, daemon.keys["bob"])
     page.wait_for_selector("#list")

@@ -13,7 +13,7 @@ from callfs import paths
 from callfs.errors import BadRequest
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.types import FoundLink
-from callfs.model import LinkKind
+from callfs.model import UNLIMITED_USES, LinkKind
 from callfs.telemetry.metrics import Metrics
 from callfs.web import response_headers
 from callfs.web.links import pages
@@ -130,7 +130,9 @@ class DownloadResource:
 def _upload_link_response(request: Request, found: FoundLink) -> Response:
     if wants_page(request):
         name = paths.name(found.inode.path) or "CallFS"
-        return html_response(link_page.upload_page(name, request.captured["token"]))
+        terms = found.link.terms
+        remaining = None if terms.max_uses == UNLIMITED_USES else terms.max_uses - terms.uses
+        return html_response(link_page.upload_page(name, request.captured["token"], remaining))
     if request.method == "GET":
         raise BadRequest("this is an upload link: PUT each file to this URL followed by a slash and the file name")
     return Response(status=200 if request.method == "HEAD" else 204, headers=NO_STORE)

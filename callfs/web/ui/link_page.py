@@ -23,22 +23,26 @@ def size_text(size: int) -> str:
     return f"{value:.{digits}f}".removesuffix(".0") + f" {_UNITS[power]}"
 
 
-def upload_page(name: str, token: str) -> bytes:
+def upload_page(name: str, token: str, remaining: int | None) -> bytes:
     """
     Render the page of a link for uploading to a folder.
 
     :param token: the last segment of the page's URL, to which file names are appended.
+    :param remaining: the number of files that the link still accepts, if that is limited.
     """
     return render_page(
         "../",
         f"Send files to {name}",
         f"""<h1>Send files to <bdi>{escape(name)}</bdi></h1>
 <noscript><p>This page needs JavaScript.</p></noscript>
-<form id="upload" data-token="{escape(token)}">
+<form id="upload" data-token="{escape(token)}" data-remaining="{"" if remaining is None else remaining}">
 <label class="main" for="files">Choose files</label>
 <input id="files" type="file" multiple>
+<input id="folder" type="file" webkitdirectory hidden>
 </form>
 <p class="quiet" id="state" role="status">or drop them here.</p>
+<p class="quiet" id="remaining"></p>
+<p class="actions" id="actions"></p>
 <ul id="sent"></ul>
 {script_tags("../", SCRIPT)}""",
     )

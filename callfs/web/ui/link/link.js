@@ -1,204 +1,120 @@
-// Uploads files to a link's folder, a few at a time. A large file is sent in chunks, because proxies limit a request.
+// The page of an upload link. It shows the same queue as the web UI, and remembers an unfinished batch for this link.
 
-import { Patience, requestedDelay, sleep } from "./common/busy.js";
+import { countText, numberText } from "./common/format.js";
+import { sha256 } from "./uploads/digests.js";
+import { LinkTarget } from "./uploads/link-target.js";
+import { dropped, picked } from "./uploads/sources.js";
+import { Uploads } from "./uploads/uploads.js";
 
-const form = document.getElementById("upload");
-const state = document.getElementById("state");
-const waiting = [];
-const MAX_FAILURES = 20;
-const CHUNK_BYTES = 64 * 1024 * 1024;
-// A browser has six HTTP/1.1 connections per host.
-const MAX_SENDERS = 4;
-const RETRY_MS = 3000;
-const BUSY = "the server is busy";
-// All files share it, so that the wait does not grow with their number.
-const patience = new Patience();
-let sending = 0;
-let sent = 0;
-let failed = 0;
-let leftOut = 0;
+const ROWS_PER_STEP = 100;
+const RENDER_DELAY_MS = 100;
+// A higher limit would only distract.
+const MAX_SHOWN_REMAINING = 1000;
 
-/** Queue files, each with its destination path within the folder. An entry without a file is an empty folder. */
-function add(entries) {
-  for (const { file, path } of entries) {
-    const row = document.createElement("li");
-    const [name, result] = [document.createElement("span"), document.createElement("span")];
-    name.textContent = path;
-    result.textContent = file ? "waiting" : "left out";
-    row.append(name, result);
-    document.getElementById("sent").append(row);
-    if (file) waiting.push({ file, path, row, result });
-    else leftOut += 1;
+const byId = (id) => document.getElementById(id);
+const { token, remaining } = byId("upload").dataset;
+const target = new LinkTarget(token, remaining ? Number(remaining) : Infinity);
+const uploads = new Uploads(target, update);
+const { queue } = uploads;
+const invitation = byId("state").textContent;
+let maxRows = ROWS_PER_STEP;
+let renderTimer;
+let problem = "";
+
+function update() {
+  renderTimer ??= setTimeout(() => {
+    renderTimer = undefined;
+    render();
+  }, RENDER_DELAY_MS);
+}
+
+const element = (name, properties) => Object.assign(document.createElement(name), properties);
+const allBatches = () => [...uploads.batches, ...uploads.interrupted];
+
+function stateText() {
+  const { files, stored, failed, skipped, missing } = uploads.totals;
+  if (uploads.busy) {
+    const progress = `${numberText(stored)} of ${numberText(files)} done.`;
+    if (queue.isServerBusy) return `${queue.paused ? "Paused" : "Waiting"}, because the server is busy. ${progress}`;
+    return `${queue.offline ? "Waiting for the connection…" : "Sending…"} ${progress}`;
   }
-  if (!sending) patience.reset();
-  while (waiting.length && sending < MAX_SENDERS) sendAll();
-  summarize();
+  if (!files) return invitation;
+  const parts = [`${countText(stored, "file")} sent.`];
+  if (failed) parts.push(`${numberText(failed)} failed.`);
+  if (skipped) parts.push(`${countText(skipped, "empty folder")} left out, because a link accepts only files.`);
+  if (missing > failed) parts.push(`${numberText(missing - failed)} may be missing, because the upload was interrupted.`);
+  if (allBatches().some((batch) => batch.withoutFile().length)) parts.push("Choose the same files or folder again to continue. Nothing is sent twice.");
+  return parts.join(" ");
 }
 
-/** Return all files and empty folders in a dropped entry. */
-async function entriesIn(entry, prefix = "") {
-  if (entry.isFile) {
-    const file = await new Promise((resolve, reject) => entry.file(resolve, reject));
-    return [{ file, path: prefix + file.name }];
-  }
-  const path = `${prefix}${entry.name}/`;
-  const reader = entry.createReader();
-  const found = [];
-  while (true) {
-    const batch = await new Promise((resolve, reject) => reader.readEntries(resolve, reject));
-    if (!batch.length) return found.length ? found : [{ path }];
-    for (const each of batch) found.push(...(await entriesIn(each, path)));
-  }
+function rowOf(item) {
+  const isRunning = queue.running.has(item) && item.state === "waiting";
+  const waiting = isRunning ? `${Math.floor((100 * (item.sent ?? 0)) / (item.size || 1))} %` : item.file ? "waiting" : "missing";
+  const result = { waiting, stored: "sent", skipped: "left out", failed: item.problem }[item.state];
+  const row = element("li", { className: item.state === "failed" || result === "missing" ? "failed" : "" });
+  row.append(element("span", { textContent: item.isFolder ? `${item.source}/` : item.source }), element("span", { textContent: result }));
+  if (isRunning) row.append(element("progress", { max: item.size || 1, value: item.sent ?? 0 }));
+  return row;
 }
 
-/** Show the totals, unless files are being sent. */
-function summarize() {
-  if (sending) return;
-  const parts = [sent === 1 ? "1 file sent." : `${sent} files sent.`];
-  if (failed) parts.push(`${failed} failed.`);
-  if (leftOut) parts.push(`${leftOut} empty ${leftOut === 1 ? "folder" : "folders"} left out, because a link accepts only files.`);
-  state.textContent = parts.join(" ");
+function discard() {
+  const question = `${countText(uploads.totals.missing, "file")} will not be sent. Discard the upload?`;
+  if (confirm(question)) uploads.discard(allBatches()).catch(report);
 }
 
-async function sendAll() {
-  sending += 1;
-  while (waiting.length) {
-    const { file, path, row, result } = waiting.shift();
-    state.textContent = `Sending ${path}…`;
-    const problem = await sendWithRetries(path, file, row, result);
-    finish({ row, result }, problem);
-    if (problem === BUSY) for (const each of waiting.splice(0)) finish(each, problem);
-  }
-  sending -= 1;
-  summarize();
+/** Return the label and the job of each button. */
+function actions() {
+  const { files, missing } = uploads.totals;
+  const lacking = uploads.busy ? [] : allBatches().filter((batch) => batch.withoutFile().length);
+  const reopenable = uploads.interrupted.filter((batch) => batch.header.handles?.length);
+  const canRetry = !uploads.busy && uploads.batches.some((batch) => batch.inState("failed").some(({ file }) => file));
+  return [
+    queue.busy && queue.paused && ["Resume", () => queue.resume()],
+    !uploads.busy && reopenable.length > 0 && ["Resume", () => reopenable.forEach((batch) => uploads.resume(batch).catch(report))],
+    lacking.some((batch) => batch.withoutFile().some(({ source }) => source.includes("/"))) && ["Choose the folder", () => byId("folder").click()],
+    canRetry && ["Retry", () => uploads.retry()],
+    missing > 0 && [uploads.busy ? "Cancel" : "Discard", discard],
+    files > maxRows && ["Show more", () => ((maxRows += 10 * ROWS_PER_STEP), update())],
+  ].filter(Boolean);
 }
 
-function finish({ row, result }, problem) {
-  result.textContent = problem || "sent";
-  row.classList.toggle("failed", Boolean(problem));
-  if (problem) failed += 1;
-  else sent += 1;
+function render() {
+  const text = [problem, stateText()].filter(Boolean).join(" ");
+  if (byId("state").textContent !== text) byId("state").textContent = text;
+  const accepted = target.remaining ? countText(target.remaining, "more file") : "no more files";
+  byId("remaining").textContent = target.remaining <= MAX_SHOWN_REMAINING ? `This link accepts ${accepted}.` : "";
+  const items = ["failed", "waiting", "skipped", "stored"].flatMap((state) => allBatches().flatMap((batch) => batch.inState(state).slice(0, maxRows)));
+  byId("sent").replaceChildren(...items.slice(0, maxRows).map(rowOf));
+  const buttons = actions().map(([textContent, onclick]) => element("button", { className: "other", textContent, onclick }));
+  // A button that is replaced loses the focus, and a click that has begun.
+  if (byId("actions").textContent !== buttons.map((each) => each.textContent).join("")) byId("actions").replaceChildren(...buttons);
 }
 
-/** Retry a file until it is stored or rejected. Return the error message, if any. */
-async function sendWithRetries(path, file, row, result) {
-  const bar = document.createElement("progress");
-  const url = `${form.dataset.token}/${path.split("/").map(encodeURIComponent).join("/")}?rename=true`;
-  const item = { file, url, offset: 0, inChunks: file.size > CHUNK_BYTES, key: `callfs-upload ${url} ${file.size} ${file.lastModified}` };
-  item.show = (bytes) => {
-    bar.max = file.size || 1;
-    bar.value = bytes;
-    result.textContent = `${Math.floor((100 * bytes) / bar.max)} %`;
-  };
-  for (let failures = 0; ; ) {
-    const before = item.offset;
-    row.append(bar);
-    const { status, message, delay } = await send(item);
-    bar.remove();
-    if (!message || item.offset > before) patience.reset();
-    if (message === BUSY) {
-      const wait = patience.delay(delay);
-      if (wait === undefined) return message;
-      result.textContent = `waiting, because ${BUSY}`;
-      await sleep(wait);
-      continue;
-    }
-    // A proxy's timeout can end a chunk, of which the server keeps the start.
-    const isCut = !status || (item.inChunks && [408, 409, 499, 502, 504].includes(status));
-    failures = item.offset > before ? 0 : failures + Number(isCut);
-    if ((!isCut || failures === MAX_FAILURES) && status !== 429 && status !== 423 && status !== 503) return message;
-    result.textContent = "waiting";
-    await sleep(delay ?? RETRY_MS);
-  }
+function report(error) {
+  problem = error.message;
+  update();
 }
 
-async function send(item) {
-  const type = item.file.type ? { "Content-Type": item.file.type } : {};
-  const outcome = item.inChunks && (await sendChunks(item, type));
-  if (outcome) return outcome;
-  item.inChunks = false;
-  const whole = await transmit("PUT", item.url, type, item.file, item.show);
-  // A proxy's limit hides the server's reason.
-  return whole.status === 413 && item.refusal ? item.refusal : whole;
+// The browser stores no token.
+const ready = sha256(new Blob([token])).then((digest) => void uploads.setOwner(`link ${digest}`));
+
+function add(choice) {
+  problem = "";
+  ready.then(() => uploads.add(choice, "/")).catch(report);
 }
 
-/** Continue or begin an upload in chunks. Return undefined if the server refuses it, but may accept one request. */
-async function sendChunks(item, type) {
-  const { file, url } = item;
-  const patch = (headers, ...body) => transmit("PATCH", `${url}&upload=${encodeURIComponent(item.upload)}`, headers, ...body);
-  item.upload ??= saved((storage) => storage.getItem(item.key));
-  // A request without an offset stores the file if it is complete.
-  let outcome = item.upload ? await patch(type) : { status: 404 };
-  if (outcome.status === 404) {
-    outcome = await transmit("PATCH", url, { ...type, "Upload-Length": file.size });
-    item.refusal = outcome.message && outcome;
-    if (outcome.message) return [0, 423, 429, 502, 503, 504].includes(outcome.status) ? outcome : undefined;
-    item.upload = outcome.upload;
-    saved((storage) => storage.setItem(item.key, item.upload));
-  }
-  while (!outcome.message && !outcome.file) {
-    const start = (item.offset = outcome.offset);
-    const headers = { "Content-Type": "application/offset+octet-stream", "Upload-Offset": start };
-    outcome = await (start < file.size ? patch(headers, file.slice(start, start + CHUNK_BYTES), (bytes) => item.show(start + bytes)) : patch(type));
-  }
-  // The last request needs the space a second time. Without it, the server deletes the chunks.
-  const isDeleted = outcome.status === 507 && item.offset === file.size;
-  if (outcome.file || isDeleted) saved((storage) => storage.removeItem(item.key));
-  if (isDeleted) item.refusal = outcome;
-  return isDeleted ? undefined : outcome;
-}
-
-/** Use the tab's storage, which lets an upload continue after a reload. A browser can forbid it. */
-function saved(use) {
-  try {
-    return use(sessionStorage);
-  } catch {
-    return null;
-  }
-}
-
-/** Send one request. Resolve to its status, and to its error message or the fields of its response. */
-function transmit(method, url, headers, body, show) {
-  const request = new XMLHttpRequest();
-  return new Promise((resolve) => {
-    request.upload.onprogress = ({ loaded }) => show?.(loaded);
-    request.onloadend = () => {
-      const fields = { status: request.status, message: problemOf(request), delay: requestedDelay((name) => request.getResponseHeader(name)) };
-      try {
-        resolve({ ...(!fields.message && JSON.parse(request.responseText)), ...fields });
-      } catch {
-        resolve({ ...fields, message: "the response did not come from the server" });
-      }
-    };
-    request.open(method, url);
-    for (const [name, value] of Object.entries({ Accept: "application/json", ...headers })) request.setRequestHeader(name, value);
-    request.send(body);
+for (const input of [byId("files"), byId("folder")]) {
+  input.addEventListener("change", () => {
+    add(picked([...input.files]));
+    input.value = "";
   });
 }
-
-function problemOf(request) {
-  if (request.status >= 200 && request.status < 300) return "";
-  if (!request.status) return "the connection was lost";
-  try {
-    const { message, busy } = JSON.parse(request.responseText);
-    return busy === true ? BUSY : message;
-  } catch {
-    return `the server returned status ${request.status}`;
-  }
-}
-
-document.getElementById("files").addEventListener("change", ({ target }) => {
-  add([...target.files].map((file) => ({ file, path: file.name })));
-  target.value = "";
-});
 for (const name of ["dragover", "dragleave", "drop"]) {
-  addEventListener(name, async (event) => {
+  addEventListener(name, (event) => {
     event.preventDefault();
     document.querySelector("main").classList.toggle("over", name === "dragover");
-    if (name !== "drop") return;
-    // Read the items now, because the browser clears the list after the first await.
-    const dropped = [...event.dataTransfer.items].map((item) => item.webkitGetAsEntry()).filter(Boolean);
-    for (const entry of dropped) add(await entriesIn(entry));
+    if (name === "drop") add(dropped(event.dataTransfer));
   });
 }
-addEventListener("beforeunload", (event) => sending && event.preventDefault());
+setInterval(() => uploads.busy && update(), 500);
+addEventListener("beforeunload", (event) => uploads.busy && event.preventDefault());

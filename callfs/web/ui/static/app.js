@@ -119,10 +119,10 @@ session.addEventListener("change", () => {
   if (user && me?.user !== user && query.view) navigate(hrefOf(path, { ...query, view: undefined }, page), { replace: true });
   if (hasExpired) {
     closeDialogs();
-    if (uploads.busy) uploads.pause();
+    if (uploads.busy) uploads.queue.pause();
   } else if (me?.user !== user) {
     closeDialogs({ all: true });
-    uploads.cancel();
+    uploads.setOwner(me && `${location.pathname} ${me.user}`);
     clearToasts();
     displayNames.set(new Map());
     if (user) forgetPositions();

@@ -30,7 +30,7 @@ export const dragSource = (entry, selection) => ({
   },
 });
 
-/** Return the attributes that make an element accept dragged entries for a folder. */
+/** Return the attributes that make an element accept dragged entries for a folder. `DropZone` uploads dropped files. */
 export function dropTarget(folder) {
   const accepts = ({ dataTransfer }) =>
     dataTransfer.types.includes(draggedType) &&
@@ -38,11 +38,12 @@ export function dropTarget(folder) {
     dragged.some(({ path }) => parentOf(path) !== folder);
   const highlight = ({ currentTarget }, isOver) => currentTarget.toggleAttribute("data-drop", isOver);
   function onDragOver(event) {
-    if (!accepts(event)) return;
+    if (!accepts(event) && !event.dataTransfer.types.includes("Files")) return;
     event.preventDefault();
     highlight(event, true);
   }
   return {
+    "data-folder": folder,
     onDragEnter: onDragOver,
     onDragOver,
     onDragLeave: (event) => highlight(event, false),

@@ -2,7 +2,7 @@
 
 import { call, get, urlOf } from "../common/api.js";
 import { confirm, showDialog } from "../common/dialogs.js";
-import { countText, dateText } from "../common/format.js";
+import { countText, dateText, numberText } from "../common/format.js";
 import { useEvent, useLoad, useTitle } from "../common/hooks.js";
 import { usePages } from "../common/pages.js";
 import { isWithin, parentOf } from "../common/paths.js";
@@ -22,7 +22,8 @@ const LIFETIMES = [[3600, "1 hour"], [DAY, "1 day"], [7 * DAY, "1 week"], [30 * 
 const USES = [[UNLIMITED, "without limit"], [MAX_USES, "10,000 times"], [50, "50 times"], [5, "5 times"], [1, "once"]];
 const KINDS = [["download", "view and download"], ["upload", "upload files"]];
 
-function usesText({ uses, max_uses: max }) {
+function usesText({ kind, uses, max_uses: max }) {
+  if (kind === "upload" && max !== UNLIMITED) return `${countText(uses, "file")} received, ${numberText(max - uses)} more allowed`;
   return max === UNLIMITED ? "Unlimited" : `${uses} of ${countText(max, "use")}`;
 }
 

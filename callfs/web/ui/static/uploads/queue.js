@@ -1,261 +1,305 @@
-// The upload queue. It sends several files in parallel, retries after an outage, and asks before overwriting.
+// The upload queue of the web UI and of upload links. It sends several files in parallel, and retries after an outage.
 // If the server stays busy, the queue pauses, so that no file fails and the user decides when to go on.
 
-import { createFolder, ifPrivate } from "../common/api.js";
 import { Patience, sleep } from "../common/busy.js";
 import { maxInFlight } from "../common/parallel.js";
-import { join } from "../common/paths.js";
-import { MAX_NUMBER, numbered } from "../files/conflicts.js";
-import { Destination } from "./destination.js";
-import { discardItem, FileExists, isResumable, LARGE_BYTES, send } from "./sending.js";
+import { BLOCK_BYTES, blockSum, read, SourceChanged } from "./digests.js";
 
+/**
+ * @typedef {import("./batch.js").Item} Item
+ * @typedef {import("./batch.js").Batch} Batch
+ *
+ * The means of one attempt to send an item.
+ * @typedef {object} Attempt
+ * @property {AbortSignal} signal
+ * @property {(end: number) => Promise<void>} noteSums Call it before sending the bytes up to `end`.
+ * @property {() => Promise<void>} save Saves the item. Call it before sending a chunk.
+ * @property {(offset: number) => void} confirm Call it when the server has stored a chunk.
+ *
+ * The receiver of uploads: a user's folders, or a link.
+ * @typedef {object} Target
+ * @property {(item: Item, attempt: Attempt) => Promise<"stored" | "conflict" | "skipped">} send It is safe to repeat.
+ * @property {(item: Item) => void} discard Frees the space of an unfinished upload in chunks.
+ * @property {(batch: Batch) => Promise<void>} [prepare] Learns about the destination of newly chosen items.
+ * @property {(batch: Batch, signal: AbortSignal) => Promise<Item[]>} [absent] Returns the stored items that the server lacks.
+ */
+
+export const LARGE_BYTES = 8_000_000;
 // More large files would only compete for the link.
 const MAX_LARGE = 3;
-const isLarge = ({ file }) => file?.size > LARGE_BYTES;
 const MAX_DELAY_MS = 15_000;
-// The server or a proxy is temporarily unavailable. After 401, the queue is paused until the user has signed in again.
-const isOutage = ({ status }) => !status || [401, 408, 429, 502, 503, 504].includes(status);
-// Another request won a race, or the file is locked. A resumable upload also gets 423 until it is published.
-const isContention = ({ status, code }) => code === "CONFLICT" || status === 423;
 const MAX_CONTENDED_ATTEMPTS = 5;
 // tus also reports an outage as 423, and publishing takes longer for a larger file. Failing loses no progress.
 const MAX_RESUMABLE_ATTEMPTS = 8;
 const BYTES_PER_ATTEMPT = 500_000_000;
-const maxAttempts = (item) => (isResumable(item) ? MAX_RESUMABLE_ATTEMPTS + item.file.size / BYTES_PER_ATTEMPT : MAX_CONTENDED_ATTEMPTS);
-const SPEED_WINDOW_MS = 5000;
+const ABSENT = "Moved, changed or deleted on the server after the upload.";
 
-/** Yield each dropped file as `{file, path}`. An empty folder has only a `path`. */
-export async function* filesOf(transfer) {
-  const entries = [...transfer.items].map((item) => item.webkitGetAsEntry?.()).filter(Boolean);
-  for (const entry of entries) yield* filesBelow(entry, "");
-}
+/** @type {(item: Item) => boolean} */
+const isLarge = ({ size }) => size > LARGE_BYTES;
+/**
+ * The server or a proxy is temporarily unavailable. After 401, the queue is paused until the user has signed in again.
+ * @type {(error: any) => boolean}
+ */
+const isOutage = ({ status }) => [0, 401, 408, 429, 499, 502, 503, 504].includes(status);
+/**
+ * Another request won a race, or the file is locked. A resumable upload also gets 423 until it is published.
+ * @type {(error: any) => boolean}
+ */
+const isContention = ({ status, code }) => code === "CONFLICT" || status === 423;
+/** @type {(item: Item) => number} */
+const maxAttempts = ({ upload, size }) => (upload ? MAX_RESUMABLE_ATTEMPTS + size / BYTES_PER_ATTEMPT : MAX_CONTENDED_ATTEMPTS);
 
-async function* filesBelow(entry, folder) {
-  const path = `${folder}/${entry.name}`;
-  if (entry.isFile) {
-    yield { path, file: await new Promise((resolve, reject) => entry.file(resolve, reject)) };
-    return;
+/** @type {(item: Item, end: number, signal: AbortSignal) => Promise<void>} */
+async function noteSums({ file, sums }, end, signal) {
+  while (file && sums.length * BLOCK_BYTES < Math.min(end, file.size)) {
+    const sum = await blockSum(file, sums.length);
+    signal.throwIfAborted();
+    sums.push(sum);
   }
-  const reader = entry.createReader();
-  let empty = true;
-  // The reader returns batches, ending with an empty one.
-  for (;;) {
-    const batch = await new Promise((resolve, reject) => reader.readEntries(resolve, reject));
-    if (!batch.length) break;
-    empty = false;
-    for (const each of batch) yield* filesBelow(each, path);
+}
+
+/** @type {(item: Item, signal: AbortSignal) => Promise<boolean>} */
+async function matchesSums({ file, sums }, signal) {
+  for (const [index, sum] of sums.entries()) {
+    signal.throwIfAborted();
+    if (!file || (await blockSum(file, index)) !== sum) return false;
   }
-  if (empty) yield { path };
+  return true;
 }
 
-function count(totals, { file }, sign = 1) {
-  totals.files += sign;
-  totals.bytes += sign * (file?.size ?? 0);
+/**
+ * A browser reports a request with an unreadable file as a network error.
+ * @type {(item: Item) => Promise<boolean>}
+ */
+async function isUnreadable({ file }) {
+  return file !== undefined && read(file.slice(0, 1)).then(() => false, () => true);
 }
 
-/** Give a file that is to be kept beside an existing one the next numbered name. Return false if none is left. */
-function renumber(item) {
-  item.original ??= item.path;
-  item.number = (item.number ?? 1) + 1;
-  Object.assign(item, { path: numbered(item.original, item.number), tried: false });
-  return item.number <= MAX_NUMBER;
-}
+export class Queue {
+  /** @type {Item[]} The next item is the last one. */
+  #waiting = [];
+  /** @type {Set<Item>} */
+  running = new Set();
+  /** @type {Map<Batch, AbortController>} */
+  #verifying = new Map();
+  /** @type {Set<Batch>} The batches to verify once nothing else is left to do. */
+  #unverified = new Set();
+  #patience = new Patience();
+  paused = false;
+  offline = false;
+  isServerBusy = false;
 
-export class Uploads {
-  /** `changed` is called when the state changes. */
-  constructor(changed) {
-    this.changed = changed;
-    this.reset();
-  }
-
-  reset() {
-    this.waiting = [];
-    this.running = new Set();
-    this.reading = 0;
-    this.conflicts = [];
-    this.failed = [];
-    this.total = { files: 0, bytes: 0 };
-    // `done` includes the files that failed or were refused, and `stored` does not.
-    this.done = { files: 0, bytes: 0 };
-    this.stored = { files: 0, bytes: 0 };
-    this.skipped = 0;
-    this.offline = false;
-    this.paused = false;
-    this.isServerBusy = false;
-    this.patience = new Patience();
-    this.samples = [];
+  /**
+   * @param {Target} target
+   * @param {{changed: () => void, save: (batch: Batch) => Promise<void>, settled: (batch: Batch) => void}} observer
+   */
+  constructor(target, observer) {
+    this.target = target;
+    this.observer = observer;
   }
 
   get busy() {
-    return this.waiting.length + this.running.size + this.reading > 0;
+    return this.#waiting.length + this.running.size + this.#unverified.size > 0;
   }
 
-  /** Queue files as they are discovered. The queue stays busy until all are found or it is canceled. */
-  async addAll(files, folder) {
-    const destination = new Destination(folder);
-    const { total } = this;
-    let isReachable = true;
-    this.reading += 1;
-    try {
-      for await (const { path, file } of files) {
-        if (this.total !== total) return;
-        const target = join(folder, path.slice(1));
-        this.add({ path: target, file, destination });
-        // The folder may be moved while the file waits. If the lookup fails, the upload repeats it.
-        if (isReachable) await destination.privateAbove(target).catch(() => (isReachable = false));
-      }
-    } finally {
-      if (this.total === total) this.reading -= 1;
-      this.changed();
-    }
-  }
-
-  /** Queue a file, or a folder if `file` is undefined. The `destination` supplies `privateFolder` if that is not known. */
-  add({ path, file, destination, privateFolder, isPrivate }) {
-    this.waiting.push({ path, file, destination, privateFolder, isPrivate, replace: false, sent: 0 });
-    count(this.total, { file });
-    this.next();
-  }
-
-  /** Queue the files that already existed again, with `replace` or `keepsBoth`. */
-  resolveConflicts(choice) {
-    const items = this.conflicts.splice(0);
-    if (choice.keepsBoth) items.forEach(renumber);
-    this.requeue(items, choice);
-  }
-
-  skipConflicts() {
-    this.skipped += this.conflicts.splice(0).length;
-    this.changed();
-  }
-
-  retryFailed() {
-    this.requeue(this.failed.splice(0));
-  }
-
-  requeue(items, changes) {
+  /**
+   * Queue items of a batch, and then its verification. An item that is already queued or running starts again.
+   * @type {(batch: Batch, items: Item[]) => void}
+   */
+  add(batch, items) {
+    if (!this.busy) this.#resetStatus();
+    const added = new Set(items);
+    this.#stop((item) => added.has(item));
+    this.#stopVerifying(batch);
     for (const item of items) {
-      count(this.done, item, -1);
-      this.waiting.push({ ...item, ...changes });
+      if (!["stored", "waiting"].includes(item.state)) batch.update(item, { state: "waiting", problem: undefined });
     }
-    this.next();
+    this.#waiting = items.toReversed().concat(this.#waiting);
+    batch.isVerified = false;
+    this.#unverified.add(batch);
+    this.#next();
   }
 
-  cancel() {
-    const pending = [...this.running, ...this.waiting];
-    this.reset();
-    for (const item of pending) {
+  /** @param {Batch} batch */
+  remove(batch) {
+    this.#stop((item) => item.batch === batch);
+    this.#stopVerifying(batch);
+    this.#unverified.delete(batch);
+    this.#next();
+  }
+
+  /** @param {(item: Item) => boolean} matches */
+  #stop(matches) {
+    this.#waiting = this.#waiting.filter((item) => !matches(item));
+    for (const item of [...this.running].filter(matches)) {
       item.stop?.abort();
-      discardItem(item);
+      this.running.delete(item);
     }
-    this.changed();
+  }
+
+  /** @param {Batch} batch */
+  #stopVerifying(batch) {
+    this.#verifying.get(batch)?.abort();
+    this.#verifying.delete(batch);
   }
 
   /** Stop sending. The server keeps the data received so far. */
   pause() {
     const running = [...this.running];
     this.paused = true;
-    this.running.clear();
-    this.waiting.unshift(...running);
-    for (const item of running) item.stop.abort();
-    this.changed();
+    this.#stop((item) => this.running.has(item));
+    this.#waiting.push(...running.reverse());
+    for (const batch of this.#unverified) this.#stopVerifying(batch);
+    this.observer.changed();
   }
 
   resume() {
-    this.noteAdmission();
+    this.#resetStatus();
+    this.#next();
+  }
+
+  #resetStatus() {
     this.paused = false;
-    this.samples = [];
-    this.next();
+    this.#noteAdmission();
   }
 
-  /** The bytes sent, including those of uploads in progress. */
-  get sent() {
-    let bytes = this.done.bytes;
-    for (const item of [...this.running, ...(this.paused ? this.waiting : [])]) bytes += item.sent;
-    return bytes;
+  #noteAdmission() {
+    this.offline = this.isServerBusy = false;
+    this.#patience.reset();
   }
 
-  /** Bytes per second over the last few seconds. */
-  get speed() {
-    const now = performance.now();
-    this.samples.push([now, this.sent]);
-    while (this.samples.length > 2 && now - this.samples[0][0] > SPEED_WINDOW_MS) this.samples.shift();
-    const [since, before] = this.samples[0];
-    return now > since ? Math.max((this.sent - before) / (now - since), 0) * 1000 : 0;
-  }
-
-  hasRoomFor(item) {
+  /** @param {Item} item */
+  #hasRoomFor(item) {
     return this.running.size < maxInFlight() && (!isLarge(item) || [...this.running].filter(isLarge).length < MAX_LARGE);
   }
 
-  next() {
-    while (!this.paused && this.waiting.length && this.hasRoomFor(this.waiting[0])) {
-      const item = this.waiting.shift();
-      const stop = (item.stop = new AbortController());
-      this.running.add(item);
-      this.run(item, stop.signal).finally(() => {
-        if (!stop.signal.aborted && this.running.delete(item)) this.next();
-        this.changed();
-      });
+  #next() {
+    for (let item = this.#waiting.at(-1); item && !this.paused && this.#hasRoomFor(item); item = this.#waiting.at(-1)) {
+      this.#waiting.pop();
+      this.#run(item);
     }
-    this.changed();
+    if (!this.paused && !this.#waiting.length && !this.running.size) {
+      for (const batch of this.#unverified) if (!this.#verifying.has(batch)) this.#verify(batch);
+    }
+    this.observer.changed();
   }
 
-  noteAdmission() {
-    this.isServerBusy = false;
-    this.patience.reset();
+  /** @param {Item} item */
+  async #run(item) {
+    item.stop = new AbortController();
+    const { signal } = item.stop;
+    this.running.add(item);
+    /** @type {Partial<Item>} */
+    let outcome;
+    try {
+      outcome = { state: await this.#persevere(() => this.#attempt(item, signal), signal, item) };
+    } catch (error) {
+      outcome = { state: "failed", problem: /** @type {Error} */ (error).message };
+      if (error instanceof SourceChanged) outcome.file = undefined;
+    }
+    if (signal.aborted) return;
+    item.batch.update(item, { ...outcome, sent: 0 });
+    this.running.delete(item);
+    this.#next();
   }
 
-  /** Wait after a refusal, or pause if the server has accepted nothing for too long. */
-  async waitForServer(item, error, signal) {
-    Object.assign(this, { isServerBusy: true, offline: false });
-    item.sent = item.confirmed ?? 0;
-    const delay = this.patience.delay(error.delay);
+  /** @type {(item: Item, signal: AbortSignal) => Promise<import("./batch.js").State>} */
+  async #attempt(item, signal) {
+    const { batch } = item;
+    if (item.isUnchecked && !(await matchesSums(item, signal))) {
+      signal.throwIfAborted();
+      this.target.discard(item);
+      batch.update(item, { state: "waiting", sums: [], upload: undefined, tried: false });
+    }
+    signal.throwIfAborted();
+    item.isUnchecked = false;
+    if (item.state === "stored") return "stored";
+    item.mayResend = false;
+    const state = await this.target.send(item, {
+      signal,
+      noteSums: (end) => noteSums(item, end, signal),
+      save: async () => {
+        signal.throwIfAborted();
+        batch.dirty.add(item);
+        await this.observer.save(batch);
+        signal.throwIfAborted();
+      },
+      confirm: (offset) => {
+        item.sent = item.confirmed = offset;
+        this.#noteAdmission();
+      },
+    });
+    if (state === "stored") await noteSums(item, item.size, signal);
+    return state;
+  }
+
+  /**
+   * Repeat a job until it succeeds, fails for good, or is aborted.
+   * @type {<T>(job: () => Promise<T>, signal: AbortSignal, item?: Item) => Promise<T>}
+   */
+  async #persevere(job, signal, item) {
+    let wait = 500;
+    let contended = 0;
+    for (;;) {
+      signal.throwIfAborted();
+      const confirmed = item?.confirmed ?? 0;
+      try {
+        const result = await job();
+        this.#noteAdmission();
+        return result;
+      } catch (/** @type {any} */ error) {
+        signal.throwIfAborted();
+        if (item && error.status === 0 && (await isUnreadable(item))) throw new SourceChanged();
+        if (item) item.sent = item.confirmed ?? 0;
+        if ((item?.confirmed ?? 0) > confirmed) contended = 0;
+        if (error.isBusy) {
+          await this.#waitForServer(error.delay, signal);
+          continue;
+        }
+        if (!isOutage(error) && !(item && isContention(error) && ++contended < maxAttempts(item))) throw error;
+        this.offline = isOutage(error) && ![401, 429].includes(error.status);
+        this.observer.changed();
+        // A lock can ask for a long delay, but the user should hear of it soon.
+        await sleep(Math.max(wait, (isOutage(error) && error.delay) || 0), signal);
+        // A rate limit says how long to wait, and a longer wait would only give other files this one's turn.
+        if (error.status !== 429) wait = Math.min(2 * wait, MAX_DELAY_MS);
+      }
+    }
+  }
+
+  /**
+   * Wait after a refusal, or pause if the server has accepted nothing for too long.
+   * @type {(requested: number | undefined, signal: AbortSignal) => Promise<void>}
+   */
+  async #waitForServer(requested, signal) {
+    this.isServerBusy = true;
+    this.offline = false;
+    const delay = this.#patience.delay(requested);
     if (delay === undefined) return this.pause();
-    this.changed();
+    this.observer.changed();
     await sleep(delay, signal);
   }
 
-  async run(item, signal) {
-    let wait = 500;
-    let contended = 0;
-    let confirmed = 0;
-    function isTransient(error) {
-      if (item.confirmed > confirmed) [confirmed, contended] = [item.confirmed, 0];
-      return isOutage(error) || (isContention(error) && ++contended < maxAttempts(item));
-    }
-    while (!signal.aborted) {
-      try {
-        item.privateFolder ??= await item.destination?.privateAbove(item.path);
-        if (signal.aborted) return;
-        await (item.file ? send(item, () => this.noteAdmission()) : createFolder(item.path, ifPrivate(item.privateFolder)));
-        if (signal.aborted) return;
-        this.offline = false;
-        this.noteAdmission();
-        count(this.stored, item);
-      } catch (error) {
-        if (signal.aborted) return;
-        if (error.isBusy) {
-          await this.waitForServer(item, error, signal);
-          continue;
-        }
-        if (error instanceof FileExists && item.keepsBoth && renumber(item)) continue;
-        // A file that is kept beside a private one is probably an edited copy of it.
-        if (error instanceof FileExists) this.conflicts.push({ ...item, sent: 0, tried: false, isPrivate: error.isPrivate });
-        else if (!isTransient(error)) this.failed.push({ ...item, sent: 0, error });
-        else {
-          this.offline = !error.status || error.status > 423;
-          this.changed();
-          // A lock can ask for a long delay, but the user should hear of it soon.
-          await sleep(Math.max(wait, (isOutage(error) && error.delay) || 0), signal);
-          wait = Math.min(2 * wait, MAX_DELAY_MS);
-          continue;
-        }
-      }
-      // Count the item as done even if it failed, so that the bar tracks the rest.
-      count(this.done, item);
-      item.sent = 0;
-      return;
-    }
+  /**
+   * Check that the stored items are still on the server. A long upload gives others time to remove them.
+   * @param {Batch} batch
+   */
+  async #verify(batch) {
+    const stop = new AbortController();
+    this.#verifying.set(batch, stop);
+    let problem = ABSENT;
+    const absent = await this.#persevere(async () => (await this.target.absent?.(batch, stop.signal)) ?? [], stop.signal).catch((error) => {
+      problem = `The upload could not be confirmed: ${error.message}`;
+      return batch.inState("stored");
+    });
+    if (stop.signal.aborted) return;
+    for (const item of absent) batch.update(item, { state: "failed", problem, tried: false });
+    const again = absent.filter((item) => item.mayResend);
+    if (again.length) return this.add(batch, again);
+    this.#verifying.delete(batch);
+    this.#unverified.delete(batch);
+    batch.isVerified = true;
+    this.observer.settled(batch);
+    this.observer.changed();
   }
 }

@@ -1,164 +1,160 @@
-// Uploads one file. A small file takes one request. A large one is sent in chunks (tus 1.0), so that it can resume
-// after a dropped connection, a pause or a page reload.
+// Uploads one file or folder of a signed-in user. A small file takes one request. A large one is sent in chunks
+// (tus 1.0), so that it can resume after a dropped connection, a pause or a page reload.
 
-import { session } from "../account/session.js";
-import { ApiError, authorization, credential, etagOf, failure, ifPrivate, request, urlOf } from "../common/api.js";
-import { nameOf } from "../common/paths.js";
+import { ApiError, authorization, createFolder, credential, etagOf, failure, request, urlOf } from "../common/api.js";
+import { isWithin, join, nameOf, parentOf } from "../common/paths.js";
+import { MAX_NUMBER, numbered } from "../files/conflicts.js";
 import { isPrivate } from "../files/kinds.js";
+import { conditionsAt, createParent, findGone, headOf } from "./destination.js";
+import { sha256 } from "./digests.js";
+import { LARGE_BYTES } from "./queue.js";
 
 // Small enough for proxies that buffer whole requests.
 const CHUNK_BYTES = 32 * 1024 * 1024;
-export const LARGE_BYTES = 8_000_000;
-const STORAGE_KEY = "callfs-uploads";
-const EXPIRY_MS = 7 * 24 * 3600_000;
 
-const allSaved = () => JSON.parse(localStorage.getItem(STORAGE_KEY) ?? "[]").filter(({ began }) => Date.now() - began < EXPIRY_MS);
-
-/** Return the user's unfinished large uploads as `{url, path, size, time}`. The browser does not store their content. */
-export const unfinished = () => allSaved().filter(({ user }) => user === session.value.me?.user);
-
-/** Return whether a file matches a saved upload. */
-export const matches = (file, { path, name = nameOf(path), size, time }) =>
-  file.name === name && file.size === size && file.lastModified === time;
-
-function updateSaved(change) {
-  const saved = change(allSaved());
-  if (saved.length) localStorage.setItem(STORAGE_KEY, JSON.stringify(saved));
-  else localStorage.removeItem(STORAGE_KEY);
+/** Discard an item's upload in chunks, and free its space on the server. */
+export function discard(item) {
+  if (item.upload) request("DELETE", item.upload).catch(() => {});
+  item.upload = undefined;
 }
 
-const findSaved = ({ file, path }) => unfinished().find((each) => each.path === path && matches(file, each));
-const removeSaved = (url) => updateSaved((all) => all.filter((each) => each.url !== url));
-
-/** Discard an upload and free its space on the server. */
-export function discard(upload) {
-  removeSaved(upload.url);
-  request("DELETE", upload.url).catch(() => {});
+/** Discard an item's upload in chunks, which is bound to the old path, and return the error to report. */
+function folderGone(item) {
+  discard(item);
+  return new Error("The folder was moved or deleted.");
 }
 
-export const isResumable = (item) => Boolean(item.file && findSaved(item));
-export const discardItem = (item) => isResumable(item) && discard(findSaved(item));
-
-export class FileExists extends Error {
-  /** `headers` are those of the existing file. */
-  constructor(headers) {
-    super();
-    this.isPrivate = isPrivate({ mode: headers.get("X-CallFS-Mode") });
-  }
+/** Give a file that is to be kept beside an existing one the next numbered name. */
+export function renumber(item) {
+  const number = (item.number ?? 1) + 1;
+  item.batch.update(item, { number, path: numbered(join(parentOf(item.path), nameOf(item.source)), number), tried: false });
 }
 
-/** Return the headers that say where a new file may be, and who may read it. */
-const privacyOf = (item) => ({ ...ifPrivate(item.privateFolder), ...(item.isPrivate && !item.replace && { "X-CallFS-Create-Mode": "0600" }) });
-
-/**
- * Upload a file. `item.sent` tracks the progress, `item.confirmed` the part that the server has, and `item.stop` aborts it.
- * `onChunk` is called whenever the server has stored a chunk.
- */
-export async function send(item, onChunk) {
+/** Upload an item, unless the server has an equal file at its path. Return "stored", or "conflict" for another file. */
+export async function send(item, attempt) {
+  const { batch } = item;
+  if (batch.gone && isWithin(item.path, batch.gone.folder)) throw folderGone(item);
   try {
-    await (item.file.size <= LARGE_BYTES ? sendWhole(item) : sendInChunks(item, onChunk));
+    if (!item.isFolder) return await sendFile(item, attempt);
+    await createFolder(item.path, await conditionsOf(item));
+    return "stored";
   } catch (error) {
-    // The status is the same if the private folder is gone.
-    const existing = error.status === 412 && !item.replace && (await headOf(item.path, item.stop.signal));
-    throw existing ? new FileExists(existing) : error;
-  }
-}
-
-async function sendWhole(item) {
-  const { file, path, replace, stop } = item;
-  if (!replace && (item.tried || file.size > LARGE_BYTES / 8)) {
-    const existing = await headOf(path, stop.signal);
-    // The response to an earlier attempt may have been lost.
-    if (existing && item.tried && (await isSame(existing, item))) return;
-    if (existing) throw new FileExists(existing);
-  }
-  const { tried } = item;
-  item.tried = true;
-  const headers = { ...privacyOf(item), "X-CallFS-Set-MTime": new Date(file.lastModified).toISOString() };
-  try {
-    await transmit(item, "PUT", urlOf(path), replace ? headers : { ...headers, "If-None-Match": "*" }, 0, file);
-  } catch (error) {
-    // Nothing was stored, so a file that exists at the next attempt is not the result of this one.
-    if (error.isBusy) item.tried = tried;
+    if ([403, 404, 409, 412].includes(error.status) && (await findGone(batch, item.path, attempt.signal))) throw folderGone(item);
+    // Files that fail for the same reason are listed together.
+    if (error instanceof ApiError) error.message = error.message.replaceAll(item.path, "the file");
     throw error;
   }
 }
 
-/** Upload a large file. */
-async function sendInChunks(item, onChunk) {
-  const { file, stop } = item;
-  let url = findSaved(item)?.url;
-  item.sent = 0;
-  if (url) {
-    try {
-      const { headers } = await request("HEAD", url, { signal: stop.signal });
-      item.sent = Number(headers.get("Upload-Offset"));
-      // The upload finished earlier, for example before a reload, but the file has since been removed or replaced.
-      if (headers.has("ETag") && etagOf(headers) !== etagOf(await headOf(item.path, stop.signal))) {
-        removeSaved(url);
-        url = null;
-        item.sent = 0;
-      }
-    } catch (error) {
-      if (error.status !== 404) throw error;
-      removeSaved(url);
-      url = null;
+async function sendFile(item, attempt) {
+  for (;;) {
+    const existing = await store(item, attempt);
+    if (!existing || (await isSame(existing, item, attempt.signal))) return "stored";
+    attempt.signal.throwIfAborted();
+    if (!item.number || item.number >= MAX_NUMBER) {
+      // A file that is kept beside a private one is probably an edited copy of it.
+      item.isPrivate = isPrivate({ mode: existing.get("X-CallFS-Mode") });
+      return "conflict";
     }
+    renumber(item);
   }
-  url ??= await createUpload(item);
-  while (item.sent < file.size) {
-    const start = item.sent;
-    const headers = { "Content-Type": "application/offset+octet-stream", "Upload-Offset": start };
+}
+
+/** Store a file and return null, or return the headers of the entry that has its name. */
+async function store(item, attempt) {
+  const { signal } = attempt;
+  if (!item.upload && (item.tried || (!item.replace && item.size > LARGE_BYTES / 8))) {
+    // The response to an earlier attempt may have been lost.
+    const existing = await headOf(item.path, signal);
+    if (existing && !item.replace) return existing;
+    if (existing && (await isSame(existing, item, signal))) return null;
+  }
+  item.tried = true;
+  try {
+    await (item.size <= LARGE_BYTES ? sendWhole(item, attempt) : sendInChunks(item, attempt));
+    return null;
+  } catch (error) {
+    // The status is the same if the folder is gone.
+    const existing = error.status === 412 && !item.replace && (await headOf(item.path, signal));
+    if (existing) return existing;
+    throw error;
+  }
+}
+
+/** Return the headers that say where a new entry may be, and who may read it. */
+async function conditionsOf(item) {
+  await createParent(item.batch, item.path);
+  return { ...(await conditionsAt(item.batch, item.path)), ...(item.isPrivate && !item.replace && { "X-CallFS-Create-Mode": "0600" }) };
+}
+
+async function sendWhole(item, { signal, noteSums }) {
+  const { file, path, replace } = item;
+  const headers = { ...(await conditionsOf(item)), "X-CallFS-Set-MTime": new Date(file.lastModified).toISOString() };
+  await noteSums(file.size);
+  await transmit(item, signal, "PUT", urlOf(path), replace ? headers : { ...headers, "If-None-Match": "*" }, 0, file);
+}
+
+async function sendInChunks(item, attempt) {
+  const { signal } = attempt;
+  let offset = item.upload ? await savedOffset(item, signal) : undefined;
+  if (offset === undefined) {
+    item.upload = undefined;
+    item.upload = await createUpload(item, signal);
+    offset = 0;
+  }
+  while (offset < item.size) {
+    item.sent = offset;
+    await attempt.noteSums(offset + CHUNK_BYTES);
+    await attempt.save();
+    const headers = { "Content-Type": "application/offset+octet-stream", "Upload-Offset": offset };
     try {
-      const done = await transmit(item, "PATCH", url, headers, start, file.slice(start, start + CHUNK_BYTES));
-      item.sent = item.confirmed = Number(done.getResponseHeader("Upload-Offset"));
-      onChunk();
+      const done = await transmit(item, signal, "PATCH", item.upload, headers, offset, item.file.slice(offset, offset + CHUNK_BYTES));
+      offset = Number(done.getResponseHeader("Upload-Offset"));
+      attempt.confirm(offset);
     } catch (error) {
       // The rejection is permanent.
-      if ([400, 403, 404, 412, 413].includes(error.status)) removeSaved(url);
+      if ([400, 403, 404, 412, 413].includes(error.status)) item.upload = undefined;
       // The upload has expired.
-      if (error.status === 404) return sendInChunks(item, onChunk);
+      if (error.status === 404) return sendInChunks(item, attempt);
       throw error;
     }
   }
-  removeSaved(url);
+  item.upload = undefined;
 }
 
-async function createUpload(item) {
-  const { file, path, privateFolder, isPrivate: isPrivateFile, replace, stop } = item;
-  const user = session.value.me?.user;
-  const metadata = { path, filetype: file.type, mtime: `${file.lastModified}`, overwrite: `${replace}` };
-  const encoded = Object.entries(metadata).map(([name, value]) => `${name} ${btoa(unescape(encodeURIComponent(value)))}`);
-  const headers = { ...privacyOf(item), "Upload-Length": file.size, "Upload-Metadata": encoded.join() };
-  const response = await request("POST", urlOf("", {}, "uploads"), { headers, signal: stop.signal });
-  const url = new URL(response.headers.get("Location"), document.baseURI).href;
-  const upload = { url, user, path, privateFolder, isPrivate: isPrivateFile, name: file.name, size: file.size, time: file.lastModified, began: Date.now() };
-  updateSaved((all) => [...all, upload]);
-  return url;
-}
-
-/** Return a file's headers, or null if it does not exist. */
-async function headOf(path, signal) {
+/** Return the number of bytes that the server has of an upload, or undefined if it cannot be continued. */
+async function savedOffset(item, signal) {
   try {
-    return (await request("HEAD", urlOf(path), { signal })).headers;
+    const { headers } = await request("HEAD", item.upload, { signal });
+    // The upload finished earlier, for example before a reload, but the file has since been removed or replaced.
+    if (headers.has("ETag") && etagOf(headers) !== etagOf(await headOf(item.path, signal))) return undefined;
+    return Number(headers.get("Upload-Offset"));
   } catch (error) {
-    if (error.status === 404) return null;
+    if (error.status === 404) return undefined;
     throw error;
   }
 }
 
-/** Return whether the existing file has the same content. Large files are not compared. */
-async function isSame(existing, { file, path, stop }) {
-  if (file.size > LARGE_BYTES || Number(existing.get("Content-Length")) !== file.size) return false;
-  const response = await request("GET", urlOf(path), { signal: stop.signal });
-  const [remote, local] = await Promise.all([response.arrayBuffer(), file.arrayBuffer()]);
-  const bytes = new Uint8Array(local);
-  return remote.byteLength === local.byteLength && new Uint8Array(remote).every((byte, index) => byte === bytes[index]);
+async function createUpload(item, signal) {
+  const { file, path, replace } = item;
+  const metadata = { path, filetype: file.type, mtime: `${file.lastModified}`, overwrite: `${Boolean(replace)}` };
+  const encoded = Object.entries(metadata).map(([name, value]) => `${name} ${btoa(unescape(encodeURIComponent(value)))}`);
+  const headers = { ...(await conditionsOf(item)), "Upload-Length": file.size, "Upload-Metadata": encoded.join() };
+  const response = await request("POST", urlOf("", {}, "uploads"), { headers, signal });
+  return new URL(response.headers.get("Location"), document.baseURI).href;
+}
+
+/** Return whether the existing file is proven to have the same content. Sizes and times are no proof. */
+async function isSame(existing, { file }, signal) {
+  const isCandidate = existing.get("X-CallFS-Type") === "file" && !existing.has("X-CallFS-Lost") && Number(existing.get("X-CallFS-Size")) === file.size;
+  const digest = existing.get("Repr-Digest");
+  return isCandidate && digest !== null && digest.includes(`sha-256=:${await sha256(file, signal)}:`);
 }
 
 /** Send bytes with XMLHttpRequest, because fetch does not report upload progress. */
-function transmit(item, method, url, headers, start, bytes) {
+function transmit(item, signal, method, url, headers, start, bytes) {
   return new Promise((resolve, reject) => {
+    signal.throwIfAborted();
     const key = credential.value;
     const xhr = new XMLHttpRequest();
     xhr.open(method, url);
@@ -169,7 +165,7 @@ function transmit(item, method, url, headers, start, bytes) {
     xhr.onload = () =>
       xhr.status < 300 ? resolve(xhr) : reject(failure(xhr.status, xhr.responseText, key, (name) => xhr.getResponseHeader(name)));
     xhr.onerror = xhr.onabort = () => reject(new ApiError(0, "", "The connection was lost."));
-    item.stop.signal.addEventListener("abort", () => xhr.abort());
+    signal.addEventListener("abort", () => xhr.abort());
     xhr.send(bytes);
   });
 }
