@@ -288,6 +288,8 @@ class Grants:
 
         :param subject: only the directories with a grant for this subject.
         """
+        if not tops:
+            return []
         metadata, prefix = self._context.metadata, "" if subject is None else subject + SEPARATOR
         ids = {record.name.rpartition(SEPARATOR)[2] async for record in SHARED.read_all(metadata, prefix)}
         if len(ids) > FEW_LOOKUPS and (within := await ids_within(metadata, tops, len(ids))) is not None:

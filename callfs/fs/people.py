@@ -36,13 +36,10 @@ class People:
         await require_level(self._context, principal, path, Level.MANAGE)
         if is_named:
             return lambda _subject, _groups: True
-        return await self._offered_to_manager(principal, await self._grants.associates(principal))
-
-    async def _offered_to_manager(self, principal: Principal, associates: set[str]) -> SubjectFilter:
-        if principal.is_admin or not (principal.is_restricted or principal.is_limited):
-            return lambda _subject, _groups: True
-        known = associates | await self._grantees(principal)
-        return lambda subject, groups: subject in known or not set(groups).isdisjoint(principal.groups)
+        known = await self._grants.associates(principal)
+        if not _sees_all(principal):
+            known |= await self._grantees(principal)
+        return _offered_to_manager(principal, known)
 
     async def _grantees(self, principal: Principal) -> set[str]:
         """Return the subjects with a grant anywhere in the directories that the principal manages."""
@@ -55,8 +52,9 @@ class People:
         """
         Return the display names of the users whose user names the principal can already list.
 
-        These are the principal's associates, and the users offered for a grant on their home. A principal who
-        manages no home gets the users whose homes they can see instead.
+        These are the principal's associates, and the users offered for a grant on their home, except for those
+        whom only the slow :meth:`_grantees` finds. A principal who manages no home gets the users whose homes they
+        can see instead.
         """
         context = self._context
         named = {
@@ -68,7 +66,7 @@ class People:
             return {name: user.display_name for name, user in named.items()}
         known = await self._grants.associates(principal)
         if await self._manages_home(principal):
-            is_offered = await self._offered_to_manager(principal, known)
+            is_offered = _offered_to_manager(principal, known)
             others = {
                 name
                 for name, user in named.items()
@@ -94,3 +92,12 @@ class People:
             }
         except FileNotFound, NotADirectory, PermissionDenied:
             return set()
+
+
+def _sees_all(principal: Principal) -> bool:
+    return principal.is_admin or not (principal.is_restricted or principal.is_limited)
+
+
+def _offered_to_manager(principal: Principal, known: set[str]) -> SubjectFilter:
+    sees_all = _sees_all(principal)
+    return lambda subject, groups: sees_all or subject in known or not set(groups).isdisjoint(principal.groups)

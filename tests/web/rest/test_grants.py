@@ -326,6 +326,14 @@ class TestMembers(GrantCase):
         await self.grant("/home/rita/project", "user:stranger", "read", RITA)
         assert "stranger" in (await offered()).json()["users"]
 
+    async def test_only_the_picker_of_a_manager_reads_all_grants(self):
+        await self.put("/home/rita/a", principal=RITA)
+        await self.send("PATCH", "/v1/me", {"display_name": "Rita"}, principal=RITA)
+        with mock.patch.object(SHARED, "read_all", wraps=SHARED.read_all) as read_all:
+            assert (await self.send("GET", "/v1/display-names", principal=RITA)).json()["display_names"]
+            assert await self.filesystem.grants.below(RITA, []) == []
+        assert [call for call in read_all.call_args_list if not any(call.args[1:])] == []
+
     async def test_a_name_is_found_in_any_case_by_those_who_can_grant_to_it(self):
         get = partial(self.send, "GET", principal=RITA)
         assert (await get("/v1/subjects/home/rita?name=Stranger")).json() == {"users": ["stranger"], "groups": []}
