@@ -280,6 +280,18 @@ def test_taking_back_an_upload(page, office, team):
         office.erin.read(f"{team}/mine", version=item.version)
 
 
+def test_taking_back_destroys_nothing_after_a_promotion(page, office, team):
+    office.dana.write(f"{team}/mine", b"only copy")
+    office.dana.remove(f"{team}/mine")
+    open_trash(page, team)
+    button(page, "Take back").click()
+    office.admin.set_grants(team, {"user:dana": "manage"})
+    button(dialog(page), "Take back").click()
+    expect(page.get_by_role("alert")).to_contain_text("Did not take back 1 item")
+    (item,) = office.dana.history(f"{team}/mine")
+    assert office.dana.read(f"{team}/mine", version=item.version) == b"only copy"
+
+
 def test_the_ways_in_to_a_deleted_folder(page, office):
     office.dana.write("/home/dana/old/a", b"")
     office.dana.set_grants("/home/dana/old", {"user:erin": "write", "user:fred": "read"})

@@ -123,6 +123,11 @@ async def _newest(reader: ItemReader, path: str) -> FoundItem:
     raise FileNotFound(f"the history has nothing for {path}: it has expired, was purged or was not kept")
 
 
+def _check_may_purge(principal: Principal) -> None:
+    if principal.level < Level.MANAGE:
+        raise PermissionDenied(f"this key allows only {principal.level.label}, and purging needs manage")
+
+
 def _as_loss(trace: Trace, item: FoundItem) -> tuple[Trace, Item]:
     if trace.cause is Cause.MERGED:
         return replace(trace, size=0), item.at(paths.join(paths.parent(item.path), NO_NAME))
@@ -339,8 +344,7 @@ class History:
 
         :param with_versions: whether a deleted ``version`` takes the earlier versions of its files with it.
         """
-        if principal.level < Level.MANAGE:
-            raise PermissionDenied(f"this key allows only {principal.level.label}, and purging needs manage")
+        _check_may_purge(principal)
         if with_versions and version is None:
             raise BadRequest("with_versions needs a version")
         if version is not None:
@@ -370,6 +374,13 @@ class History:
             after = position
             if busy_seconds := clock.seconds() - began_seconds:
                 await deferLater(clock, busy_seconds)  # leave the store to other requests for as long
+
+    async def withdraw(self, principal: Principal, path: str, version: str) -> PurgePage:
+        """Like :meth:`purge` of a version that has to stay. Nothing is destroyed, whatever the principal may do."""
+        _check_may_purge(principal)
+        item = await self._reader(principal, path).find(path, version)
+        is_withdrawn = await self._context.background.run(withdraw(self._context, principal, item))
+        return PurgePage(0, int(item.is_firm), int(not item.is_firm), None, int(is_withdrawn))
 
     async def _destroy_with_versions(self, principal: Principal, path: str, item: FoundItem) -> PurgePage:
         """Purge a deleted entry, and then the versions of its files as far as the principal may."""

@@ -81,7 +81,10 @@ _WITH_VERSIONS = Parameter(
     "With the version of a deleted entry: also its files' earlier versions.",
     bool,
 )
-_PURGE_PARAMETERS = (_VERSION, _WITH_VERSIONS, _RECURSIVE, CURSOR)
+_WITHDRAW_ONLY = Parameter(
+    "withdraw_only", "With only version: destroy nothing, and make the entry private if possible.", bool
+)
+_PURGE_PARAMETERS = (_VERSION, _WITH_VERSIONS, _WITHDRAW_ONLY, _RECURSIVE, CURSOR)
 _ROLLBACK_PARAMETERS = (_TO, _DRY_RUN, _RENAMES, _ONLY_USER, _ONLY_KEY, _TRASH_NEW, CURSOR)
 _Devices = Callable[[Actor], Awaitable[FoundDevice]]
 _NextCursor = Annotated[Cursor, Meta(description="Present if more follows, even after an empty page.")]
@@ -457,9 +460,15 @@ class HistoryResource:
         """
         await _check_query_only(request, _PURGE_PARAMETERS)
         recursive, version = _RECURSIVE.of(request), _version(_VERSION.of(request))
-        page = await self._history.purge(
-            request.principal, request.path, recursive, version, _cursor(request), _WITH_VERSIONS.of(request)
-        )
+        cursor, with_versions = _cursor(request), _WITH_VERSIONS.of(request)
+        if not _WITHDRAW_ONLY.of(request):
+            page = await self._history.purge(
+                request.principal, request.path, recursive, version, cursor, with_versions
+            )
+        elif version is None or recursive or cursor or with_versions:
+            raise BadRequest("withdraw_only needs a version, and can't be combined with other parameters")
+        else:
+            page = await self._history.withdraw(request.principal, request.path, version)
         return Purged(page.purged, page.protected, page.denied, page.withdrawn or UNSET, page.cursor or UNSET)
 
     @route(router, "/v1/rollback/{path}", methods=("POST",), parameters=_ROLLBACK_PARAMETERS, headers={})

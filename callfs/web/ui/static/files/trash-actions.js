@@ -146,16 +146,19 @@ export async function restoreAll(items, options) {
 }
 
 /**
- * Delete items permanently, with their versions. The server makes the user's own uploads private if they must stay.
+ * Delete items permanently, with their versions. Those that were listed without `may_purge` are only made private,
+ * even if the user may delete them by now.
  * A folder comes last, because the paths of the items from inside it depend on it.
  */
 export async function purgeAll(items, options, words = ["delete", "Deleting"]) {
   const [purged, incomplete, withdrawn] = [[], [], []];
   await runAll(outermostFirst(items).reverse(), words, options, async (item) => {
-    const result = await call("DELETE", urlOf(item.path, { version: item.version, with_versions: true }, "history"));
+    const extent = item.may_purge ? { with_versions: true } : { withdraw_only: true };
+    const result = await call("DELETE", urlOf(item.path, { version: item.version, ...extent }, "history"));
     if (result.purged && (result.protected || result.denied)) incomplete.push(item.path);
     else if (result.purged) purged.push(item);
     else if (result.withdrawn) withdrawn.push(item);
+    else if (!item.may_purge) throw new Error("Others have written to it, or you manage it");
     else throw new Error(result.protected ? "Under firm retention" : "No permission");
   });
   if (incomplete.length) notifyError(new Error("These items were deleted, but earlier versions remain until they expire, because you may not delete them."), incomplete);

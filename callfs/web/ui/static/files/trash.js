@@ -194,7 +194,7 @@ function Trash({ me, scope, version }) {
     return true;
   }
   async function takeBack(item) {
-    const text = `${item.path} becomes private with its versions, so that other members can no longer read it. Its name stays visible. This works only if you wrote all of it. If you may delete it permanently, that happens instead.`;
+    const text = `${item.path} becomes private with its versions, so that other members can no longer read it. Its name stays visible. This works only if you wrote all of it.`;
     if (!(await confirm(`Take back ${item.name}?`, text, "Take back"))) return false;
     await purgeAll([item], { setStatus }, ["take back", "Taking back"]);
     return true;
