@@ -20,6 +20,7 @@ Key                              Exported  Value
 ``host-key/ssh``                 yes       The private host keys of the SFTP server
 ``job/<name>``                   no        A job's cursor or lease, a stop reservation, a copy, or an epoch
 ``job/child-quota/<ID>``         rebuilt   The index of child quotas
+``job/ended-link/<hash>``        no        When and why a purged link ended
 ``job/erase/<node>/``            no        An order to delete the uploads and thumbnails of an erased path
 ``job/read-cache/<node>``        no        A diskless node whose read cache may have content
 ``job/refused/<name>``           no        The changes that an upgrade has refused

@@ -84,8 +84,8 @@ class JanitorSettings:
         stays on disk for up to this long.
     :param garbage_delay_seconds: how long blobs that are not on a local disk outlive a removed tree.
     :param statistics_interval_seconds: the interval between queries for the store's statistics, which are slow.
-    :param link_purge_interval_seconds: the interval between purges of expired and used links, and of expired locks.
-    :param ended_link_age_seconds: how long an expired or used link is retained, to tell visitors why it has ended.
+    :param link_purge_interval_seconds: the interval between purges of expired links and locks.
+    :param used_link_age_seconds: how long a used link is retained at least, unless it expires first.
     :param copies_interval_seconds: the interval between checks for directories left by interrupted copies.
     :param staging_interval_seconds: the interval between checks for abandoned staged blobs.
     :param staged_age_seconds: the idle time after which a staged blob counts as abandoned.
@@ -102,7 +102,7 @@ class JanitorSettings:
     garbage_delay_seconds: float = _HOUR_SECONDS
     statistics_interval_seconds: float = 300.0
     link_purge_interval_seconds: float = 300.0
-    ended_link_age_seconds: float = 30 * _DAY_SECONDS
+    used_link_age_seconds: float = _DAY_SECONDS
     copies_interval_seconds: float = 60.0
     staging_interval_seconds: float = _HOUR_SECONDS
     staged_age_seconds: float = _DAY_SECONDS

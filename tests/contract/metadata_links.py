@@ -3,7 +3,6 @@
 from typing import Any
 
 from callfs.errors import LinkExpired, LinkNotFound, LinkUsed, NotADirectory, ResourceLocked
-from callfs.metadata.buckets.directories import PruneDirectory
 from callfs.metadata.commands import ClaimLink, RecordLinkPrivacy, RevokeLink, SettleClaim
 from callfs.metadata.decisions.namespace.grants import SetAccess
 from callfs.metadata.export_format import LinkRecord, Record
@@ -181,18 +180,6 @@ class LinkTermsContract(StoreTests):
         assert len(found) == 3
         assert all(link in found for link in made[:3])
         assert await self.store.links_to([]) == []
-
-    async def test_a_link_keeps_an_implicit_directory_only_until_it_ends(self) -> None:
-        """The ended link goes with the directory."""
-        await self.apply(self.make.make_directory("/bucket"))
-        folder = (await self.apply(self.make.make_directory("/bucket/d", is_implicit=True))).inode
-        link = await self.apply(self.make.issue_link(folder, more=_FOLDER))
-        for ended_at, is_pruned in ((link.expires_at - 1, False), (link.expires_at, True)):
-            prune = PruneDirectory(
-                at=self.make.tick(), principal=Principal(folder.owner), path=folder.path, links_ended_at=ended_at
-            )
-            assert await self.apply(prune) is is_pruned
-        assert await self.store.get_link(link.token_hash) is None
 
     async def test_a_folder_goes(self) -> None:
         """Its links go with it, alone or with all that is in it."""

@@ -21,6 +21,7 @@ UNRELEASED = {
     "field About.keep",
     "field About.undecided",
     "record configured-user/*",
+    "record job/ended-link/*",
     "record job/history-rules/*",
 }
 """The kinds that are newer than the newest sample. Add a step that stores one before you list it here."""

@@ -284,11 +284,7 @@ class Buckets:
         metadata, at = self._context.metadata, self._context.now()
         occupied = await metadata.with_children([chain[-1].id for chain in chains])
         empty = [chain for chain in chains if chain[-1].id not in occupied]
-        ended_at = self._context.credential_time()
-        commands = [
-            PruneDirectory(at=at, principal=principal, path=chain[-1].path, links_ended_at=ended_at)
-            for chain in empty
-        ]
+        commands = [PruneDirectory(at=at, principal=principal, path=chain[-1].path) for chain in empty]
         return list(compress(empty, await gather_all([metadata.apply(command) for command in commands])))
 
 

@@ -21,11 +21,15 @@ from callfs.fs.read import open_with_retry, stat
 from callfs.fs.types import FoundLink, IssuedLink, OpenFile
 from callfs.metadata.accounts import is_session
 from callfs.metadata.commands import IssueLink
+from callfs.metadata.ended_links import ENDED_LINKS
 from callfs.metadata.interfaces import StoredFile
 from callfs.model import Inode, Level, Link, LinkKind, LinkTerms, Principal
 from callfs.paths import is_reachable
 from callfs.storage.content.read import require_blob
 from callfs.storage.context import microseconds
+
+_EXPIRED = "the link has expired"
+_USED = "the link has been used"
 
 
 async def issue(
@@ -116,13 +120,15 @@ async def _refusal(context: FileContext, principal: Principal, inode: Inode, ter
 async def find(context: FileContext, tokens: LinkTokens, token: str, allows_used: bool = False) -> FoundLink:
     random, signature = parse_token(token)
     link = await context.metadata.get_link(token_hash(random))
+    if link is None and (ended := await ENDED_LINKS.read(context.metadata, token_hash(random).hex())):
+        raise LinkUsed(_USED) if ended.value.is_used else LinkExpired(_EXPIRED)
     if link is None or not tokens.is_authentic(random, signature, link):
         raise LinkNotFound(NOT_FOUND)
     inode = await link_target(context, link)
     if context.credential_time() >= context.link_lifetime.end_of(link):
-        raise LinkExpired("the link has expired")
+        raise LinkExpired(_EXPIRED)
     if link.used_at is not None and not allows_used:
-        raise LinkUsed("the link has been used")
+        raise LinkUsed(_USED)
     creator, readable = await authorize(context, link, inode)
     return FoundLink(link, readable, random, creator)
 

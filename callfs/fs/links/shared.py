@@ -383,10 +383,8 @@ class SharedLinks:
         stored = await KEYS.read(self._context.metadata, key_id)
         return stored is not None and stored.value.user == user and not stored.value.is_expired(now)
 
-    def stored(self, user: str, after: tuple[int, bytes] = (0, b"")) -> AsyncIterator[Link]:
-        return self._stored_after(user, max(after, (self._context.credential_time(), b"")))
-
-    async def _stored_after(self, user: str, after: tuple[int, bytes]) -> AsyncIterator[Link]:
+    async def stored(self, user: str, after: tuple[int, bytes] = (0, b"")) -> AsyncIterator[Link]:
+        after = max(after, (self._context.credential_time(), b""))
         while True:
             page = await self._context.metadata.list_links(user, after, PAGE_SIZE)
             for link in page:
@@ -396,13 +394,13 @@ class SharedLinks:
             after = page[-1].expires_at, page[-1].token_hash
 
     async def revoke_of(self, user: str) -> None:
-        """Revoke every link of a user. This includes the expired ones, which would keep the name in the store."""
+        """Revoke every link of a user."""
 
         async def revoke(link: Link) -> None:
             with suppress(LinkNotFound):  # another node was faster
                 await self.revoke(Principal(user), link_id(link))
 
-        await map_in_order(self._stored_after(user, (0, b"")), revoke)
+        await map_in_order(self.stored(user), revoke)
 
     async def revoke(self, principal: Principal, link_id: str) -> None:
         """

@@ -19,6 +19,7 @@ from callfs.fs import write_locks
 from callfs.fs.copies.unfinished import has_temporary_name
 from callfs.fs.deliveries import delete_expired_deliveries
 from callfs.jobs.maintenance.bucket_sweep import BucketSweep
+from callfs.jobs.maintenance.ended_links import delete_old_ends, record_ends
 from callfs.jobs.maintenance.expiry import Expiry
 from callfs.jobs.maintenance.former_keys import delete_former_keys
 from callfs.jobs.maintenance.garbage import GarbageQueue, HeldFrom
@@ -122,7 +123,7 @@ class Janitor(Service):
             settings.statistics_interval_seconds,
         )
         self._statistics = self._job("statistics", self._update_statistics, settings.statistics_interval_seconds)
-        self._links = self._job("links", self._purge_links, settings.link_purge_interval_seconds)
+        self._links = self._job("links", self._purge_expired_links, settings.link_purge_interval_seconds)
         self._copies = self._job("copies", self._remove_copies, settings.copies_interval_seconds)
         self._write_locks = self._job(
             "write_locks", self._delete_expired_locks, settings.link_purge_interval_seconds
@@ -415,21 +416,29 @@ class Janitor(Service):
         await delete_expired_results(self._metadata, self._earliest(), self._lineages.should_stop)
         await delete_short_lived(self._metadata, self._earliest(), self._lineages.should_stop)
         await delete_outdated_marks(self._metadata, self._earliest(), self._lineages.should_stop)
+        await delete_old_ends(self._metadata, self._earliest(), self._lineages.should_stop)
+        await self._purge_used_links()
 
     async def _delete_expired_locks(self) -> None:
         await write_locks.delete_expired(self._metadata, self._earliest())
 
-    async def _purge_links(self) -> None:
-        purged = _LINK_PURGE_BATCH_SIZE
-        while purged == _LINK_PURGE_BATCH_SIZE and not self._links.should_stop():
-            at = self._earliest()
-            before_at = at - microseconds(self._settings.ended_link_age_seconds)
-            result = await self._metadata.apply(
-                PurgeLinks(
-                    at=at, expired_before_at=before_at, used_before_at=before_at, limit=_LINK_PURGE_BATCH_SIZE
-                )
-            )
-            purged = result.count
+    async def _purge_expired_links(self) -> None:
+        at = self._earliest()
+        purge = PurgeLinks(at=at, expired_before_at=at, used_before_at=0, limit=_LINK_PURGE_BATCH_SIZE)
+        await self._purge_links(purge, self._links.should_stop)
+
+    async def _purge_used_links(self) -> None:
+        """Purge the used links that have not expired yet. This runs rarely, because it reads all links."""
+        at = self._earliest()
+        before_at = at - microseconds(self._settings.used_link_age_seconds)
+        purge = PurgeLinks(at=at, expired_before_at=0, used_before_at=before_at, limit=_LINK_PURGE_BATCH_SIZE)
+        await self._purge_links(purge, self._lineages.should_stop)
+
+    async def _purge_links(self, purge: PurgeLinks, stopping: Callable[[], bool]) -> None:
+        await record_ends(self._metadata, purge, stopping)
+        purged = purge.limit
+        while purged == purge.limit and not stopping():
+            purged = (await self._metadata.apply(purge)).count
             self._metrics.links_purged(purged)
 
 

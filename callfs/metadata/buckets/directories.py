@@ -59,13 +59,10 @@ class PruneDirectory(Command[bool], frozen=True, kw_only=True, tag="prune_direct
 
     A directory stays if it is closed, if it has any other attribute or a link, or if the principal may not write to
     it.
-
-    :param links_ended_at: the time up to which a link must have expired or been used, to not keep the directory.
     """
 
     principal: Principal
     path: str
-    links_ended_at: int = 0
 
     def locks(self) -> tuple[str, ...]:
         return (self.path,)

@@ -11,7 +11,6 @@ import pytest
 
 from tests.acceptance.test_permission_levels import call
 from tests.support.s3_api import error_of, new_bucket, refused, s3_client
-from tests.support.waiting import eventually
 
 LARGE = os.urandom(700_000)
 SIZES = pytest.mark.parametrize("data", [b"small", LARGE], ids=["small", "large"])
@@ -393,13 +392,6 @@ class TestDirectories:
         use(alice, f"/{bucket}/d")
         s3.delete_object(Bucket=bucket, Key="d/file")
         assert keys_in(s3, bucket) == ["d/"]
-
-    def test_an_expired_link_keeps_no_directory(self, s3, alice, nobody, bucket):
-        s3.put_object(Bucket=bucket, Key="d/file")
-        link = call(alice, "POST", "/v1/links/generate", path=f"/{bucket}/d", expiry_seconds=1, kind="download")
-        eventually(lambda: nobody.request("HEAD", f"/download/{link['token']}").status == 410)
-        s3.delete_object(Bucket=bucket, Key="d/file")
-        assert keys_in(s3, bucket) == []
 
 
 class TestDeleteObjects:

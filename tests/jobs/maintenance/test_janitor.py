@@ -3,10 +3,12 @@
 from twisted.trial.unittest import TestCase
 
 from callfs.errors import LinkExpired, LinkNotFound, LinkUsed, MetadataUnavailable, OutcomeUnknown
-from callfs.jobs.maintenance import statistics
+from callfs.jobs.maintenance import ended_links, statistics
+from callfs.jobs.maintenance.ended_links import delete_old_ends
 from callfs.jobs.maintenance.garbage import BATCH_SIZE, MAX_RETRY_SECONDS
 from callfs.jobs.maintenance.janitor import Janitor
 from callfs.runtime.periodic_job import TRIGGER_DELAY_SECONDS
+from callfs.storage.context import microseconds
 from callfs.storage.settings import JanitorSettings
 from tests.support import unguarded
 from tests.support.engine import ALICE, DAY_SECONDS, NODE, EngineCase, read_all, redeem, settled, started
@@ -249,36 +251,49 @@ async def _stop(janitor: Janitor) -> None:
 
 
 class TestLinks(JanitorCase):
-    async def test_purged(self) -> None:
-        """Expired and used links say why they have ended until they are old enough. Others stay."""
-        self.janitor = self.make_janitor(ended_link_age_seconds=1000)
+    async def stored_links(self) -> int:
+        return len(await self.store.list_links(ALICE.user))
+
+    async def test_purged_links_say_why_they_ended_for_30_days(self) -> None:
+        """Expired links go at the next turn, used ones a day after their use, others stay."""
         await self.put("/f")
-        expired = (await self.filesystem.links.issue(ALICE, "/f", 400)).token
-        used = (await self.filesystem.links.issue(ALICE, "/f", 86_400)).token
-        fresh = (await self.filesystem.links.issue(ALICE, "/f", 86_400)).token
+        expired = (await self.filesystem.links.issue(ALICE, "/f", 60)).token
+        used = (await self.filesystem.links.issue(ALICE, "/f", 3 * DAY_SECONDS)).token
+        fresh = (await self.filesystem.links.issue(ALICE, "/f", 3 * DAY_SECONDS)).token
         await read_all(await redeem(self.filesystem, used))
         self.janitor.startService()
-        await self.advance(900)
-        await self.refused(LinkUsed, self.filesystem.links.find(used))
         await self.advance(300)
-        await settled(lambda: self.metrics.of["links_purged",] >= 1)
-        await self.refused(LinkNotFound, self.filesystem.links.find(used))
+        await settled(lambda: self.metrics.of["links_purged",] == 1)
+        assert await self.stored_links() == 2
         await self.refused(LinkExpired, self.filesystem.links.find(expired))
-        await self.advance(300)
+        await self.advance(DAY_SECONDS)
         await settled(lambda: self.metrics.of["links_purged",] == 2)
-        await self.refused(LinkNotFound, self.filesystem.links.find(expired))
+        await self.refused(LinkUsed, self.filesystem.links.find(used))
         await self.filesystem.links.find(fresh)
+        await self.janitor.stopService()
+        await delete_old_ends(self.store, self.now() + microseconds(28 * DAY_SECONDS), lambda: False)
+        await self.refused(LinkExpired, self.filesystem.links.find(expired))
+        await delete_old_ends(self.store, self.now() + microseconds(30 * DAY_SECONDS), lambda: False)
+        for token in (expired, used):
+            await self.refused(LinkNotFound, self.filesystem.links.find(token))
 
-    async def test_a_removed_user_leaves_no_expired_link(self) -> None:
+    async def test_no_link_is_purged_before_its_end_is_recorded(self) -> None:
+        self.patch(ended_links, "_PAGE_SIZE", 2)
         await self.put("/f")
-        await self.filesystem.links.issue(ALICE, "/f", 1)
-        await self.advance(2)
-        await self.filesystem.links.revoke_of(ALICE.user)
-        assert await self.store.list_links(ALICE.user) == []
+        tokens = [(await self.filesystem.links.issue(ALICE, "/f", 1)).token for _ in range(5)]
+        self.janitor.startService()
+        await self.advance(299)
+        self.store.steps.fail("WriteRecords", None, MetadataUnavailable("down"))
+        await self.advance(1)
+        await settled(lambda: self.metrics.of["error", "janitor", "MetadataUnavailable"] == 1)
+        assert await self.stored_links() == 5
+        await self.advance(300)
+        await settled(lambda: self.metrics.of["links_purged",] == 5)
+        for token in tokens:
+            await self.refused(LinkExpired, self.filesystem.links.find(token))
 
     async def test_store_down(self) -> None:
         """A turn that fails is counted and made up for by the next."""
-        self.janitor = self.make_janitor(ended_link_age_seconds=1)
         await self.put("/f")
         await self.filesystem.links.issue(ALICE, "/f", 1)
         self.store.steps.fail("PurgeLinks", MetadataUnavailable("down"))
@@ -328,9 +343,9 @@ class TestStaging(JanitorCase):
         assert self.metrics.of["error", "janitor", "OSError"] == 1
 
     async def test_the_periods_are_the_documented_ones(self) -> None:
-        """Links every 5 minutes, kept for 30 days, bytes set aside for a week, nothing judged within an hour."""
+        """Links every 5 minutes, used ones for a day, bytes set aside for a week, nothing judged within an hour."""
         settings = JanitorSettings(instance_id=NODE)
         assert settings.link_purge_interval_seconds == 300
-        assert settings.ended_link_age_seconds == 30 * DAY_SECONDS
+        assert settings.used_link_age_seconds == DAY_SECONDS
         assert settings.quarantine_seconds == 7 * DAY_SECONDS
         assert settings.sweep_grace_seconds == 3600

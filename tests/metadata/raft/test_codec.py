@@ -22,7 +22,7 @@ from callfs.metadata.raft.codec import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "ecf6fc7e2990609ba32e2ead80e6352bfff80fb16bb7b8be2a5bee97f4df24f3"
+WIRE_FORMAT = "b3d95afdd83edaeaedbc4e4ee2825a93719079cbb916e2524a23f6b367f8ec14"
 """
 Of all kinds and their fields. A change needs a new format, and perhaps a conversion in
 ``callfs/migrations/raft/commands.py``; see "Change the format" in ``docs/extending.rst``. Then update this digest.

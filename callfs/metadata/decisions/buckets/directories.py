@@ -165,9 +165,7 @@ def prune_directory(command: PruneDirectory, facts: Facts) -> Decision:
     *ancestors, directory = access.chain
     if directory.path != command.path or not is_prunable(directory) or not access.may_delete():
         return Decision(False)
-    if facts.has_children(directory.id):
-        return Decision(False)
-    if any((link.used_at or link.expires_at) > command.links_ended_at for link in facts.links_of(directory.id)):
+    if facts.has_children(directory.id) or facts.links_of(directory.id):
         return Decision(False)
     entries = ForeignEntries(facts)
     entries.change(ancestors, entries.is_foreign(directory, ancestors[-1]), after=False)
