@@ -135,13 +135,26 @@ def test_a_repeated_put_stores_one_file(alice, nobody, home):
     link = new_link(alice, home, max_uses=2)
 
     def put(upload):
-        return nobody.request("PUT", f"{link}/f?rename=true&upload={upload}", b"x")
+        return nobody.request("PUT", f"{link}/f?rename=true&upload={upload * 16}", b"x")
 
     names = [put(upload).json()["name"] for upload in "aabba"]
     assert names == ["f", "f", "f (2)", "f (2)", "f"]
     eventually(lambda: put("c").status == 410)
     assert put("b").json()["name"] == "f (2)"
     assert alice.names(home) == ["f", "f (2)"]
+
+
+@pytest.mark.parametrize("size", [1, 8 << 20])
+def test_a_repeated_put_is_read_and_compared(alice, nobody, home, size):
+    link, content = new_link(alice, home, max_uses=5), bytes(size)
+    url = f"{link}/f?upload={'a' * 16}"
+    assert nobody.request("PUT", url[:-1], b"x").status == 400
+    assert [nobody.request("PUT", url, content).status for _ in range(2)] == [201, 201]
+    for other in (b"x" * size, content + b"x", b""):
+        assert nobody.request("PUT", url, other).status == 409
+    assert nobody.request("PUT", url, content, {"Content-MD5": "A" * 22 + "=="}).status == 409
+    assert nobody.request("PUT", url, b"x", {"Content-MD5": "malformed"}).status == 400
+    assert alice.names(home) == ["f"]
 
 
 def finish_alone(daemon, url):

@@ -72,6 +72,9 @@ class TestSingleWrite(EngineCase):
     async def test_the_result_expires(self):
         await self.write_with(self.here)
         assert (await self.elsewhere.result()).is_confirmed
+        await self.advance(29 * DAY_SECONDS)
+        await delete_expired_results(self.store, self.now(), lambda: False)
+        assert await LINK_RESULTS.read_page(self.store)
         await self.advance(DAY_SECONDS + 1)
         await delete_expired_results(self.store, self.now(), lambda: False)
         assert await LINK_RESULTS.read_page(self.store) == []

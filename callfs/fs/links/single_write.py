@@ -4,7 +4,7 @@ Stores the file of a repeatable upload once, whichever processes receive its las
 One process at a time holds the claim to store the file. Before each command, it records the ID that the file will
 have. After a crash or a lost response, the existence of that inode therefore shows whether the command was applied.
 
-For a day, a repetition gets the result on any node, or 404 once the file has changed.
+For 30 days, a repetition gets the result on any node, or 404 once the file has changed.
 """
 
 import hashlib
@@ -71,6 +71,18 @@ class SingleWrite:
             if file is None or file.id != result.inode_id or result.content_id not in (None, file.content_id):
                 raise upload_not_found()
         return result
+
+    async def has_result(self) -> bool:
+        """Return whether any process has stored the file, even if it has changed since."""
+        return await self._stored() is not None
+
+    async def has_stored(self, size: int, sha256: bytes) -> bool:
+        """Return whether the stored file has this content."""
+        result = await self._stored()
+        file = None if result is None else await self._context.metadata.get_by_id(result.inode_id)
+        if file is None or file.size != size:
+            return False
+        return size == 0 or (file.blob is not None and file.blob.known_sha256() == sha256)
 
     async def write(
         self,

@@ -5,7 +5,13 @@ from contextlib import suppress
 from typing import Any
 
 from callfs.errors import Conflict
-from callfs.metadata.buckets.multipart import CLAIMS, LINK_RESULTS, RESULT_RETENTION_SECONDS, RESULTS
+from callfs.metadata.buckets.multipart import (
+    CLAIMS,
+    LINK_RESULT_RETENTION_SECONDS,
+    LINK_RESULTS,
+    RESULT_RETENTION_SECONDS,
+    RESULTS,
+)
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.metadata.records import RecordKind
@@ -15,15 +21,16 @@ _PAGE_SIZE = 100
 
 
 async def delete_expired_results(metadata: IMetadataStore, now: int, stopping: Callable[[], bool]) -> None:
-    """Delete the results and the abandoned claims that are older than :data:`RESULT_RETENTION_SECONDS`."""
+    """Delete the results and the abandoned claims that have been kept long enough."""
     for kind in (RESULTS, LINK_RESULTS, CLAIMS):
-        await _delete_expired(metadata, kind, now, stopping)
+        seconds = LINK_RESULT_RETENTION_SECONDS if kind is LINK_RESULTS else RESULT_RETENTION_SECONDS
+        await _delete_expired(metadata, kind, seconds, now, stopping)
 
 
 async def _delete_expired(
-    metadata: IMetadataStore, kind: RecordKind[Any], now: int, stopping: Callable[[], bool]
+    metadata: IMetadataStore, kind: RecordKind[Any], seconds: float, now: int, stopping: Callable[[], bool]
 ) -> None:
-    after, before_at = None, now - microseconds(RESULT_RETENTION_SECONDS)
+    after, before_at = None, now - microseconds(seconds)
     while not stopping() and (page := await kind.read_page(metadata, after=after, limit=_PAGE_SIZE)):
         after = page[-1].name
         if writes := tuple(each.delete() for each in page if each.value.at < before_at):

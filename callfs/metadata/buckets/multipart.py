@@ -111,6 +111,8 @@ class LinkResult(msgspec.Struct, frozen=True):
 
 LINK_RESULTS = RecordKind("job/received", LinkResult)
 """The attempts, named by a hash of the link and the upload ID."""
+LINK_RESULT_RETENTION_SECONDS = 30 * 24 * 3600
+"""As long as the page of a link remembers an unfinished upload."""
 
 
 class Claim(msgspec.Struct, frozen=True):

@@ -1,5 +1,6 @@
 """Uploads into a directory through a share link, ``PUT /download/{token}/{path}``."""
 
+import hashlib
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -14,9 +15,11 @@ from callfs.errors import (
     CallFSError,
     Conflict,
     FileAlreadyExists,
+    FileNotFound,
     LinkUsed,
     OutcomeUnknown,
     ParentNotADirectory,
+    PayloadTooLarge,
     PermissionDenied,
     ResourceLocked,
 )
@@ -25,6 +28,7 @@ from callfs.fs.links.single_write import SingleWrite
 from callfs.fs.types import FoundLink
 from callfs.fs.write.spec import Source, WriteSpec
 from callfs.model import UNLIMITED_USES, LinkKind
+from callfs.runtime.quantities import size_text
 from callfs.runtime.unwinding import MustWait, repeat_after_wait
 from callfs.telemetry.metrics import Metrics
 from callfs.web import write_options
@@ -37,9 +41,11 @@ from callfs.web.routing import Access, Operation, route
 from callfs.web.schemas import BYTES
 
 RENAME = Parameter("rename", "true: if the name is taken, add a number to the new file's name.", bool)
+_MIN_ID_LENGTH = 16
 _ONCE = Parameter(
     "upload",
-    "A random ID for this file. For a day, a repetition returns the first result and stores nothing.",
+    f"A random ID for this file, of at least {_MIN_ID_LENGTH} characters. For 30 days, a repetition returns the "
+    "first result and stores nothing. Other content gets 409.",
 )
 
 
@@ -107,15 +113,35 @@ class LinkUploadResource:
             source = write_options.source_of(request, self._max_upload_bytes)
             if (upload := request.query("upload")) is None:
                 return await self.publish(request, found, source)
-            # The path is a part of the ID, so that a reused ID cannot pass for another file.
-            single = self._links.single_write(found, f"{upload}\0{request.path}")
-            if (stored := await result_of(single)) is None:
-                check_unused(found)
-                async with single.claimed():
-                    stored = await result_of(single) or await self.publish(request, found, source, single)
+            stored = await self._store_once(request, found, source, upload)
             if found.link.terms.max_uses == UNLIMITED_USES:
                 return stored
             return replace(stored, remaining=await self._remaining(request))
+
+    async def _store_once(self, request: Request, found: FoundLink, source: Source, upload: str) -> LinkUpload:
+        """Store the file, or return the result of an earlier request with the same ID and content."""
+        if len(upload) < _MIN_ID_LENGTH:
+            raise BadRequest(f"upload must be a random ID of at least {_MIN_ID_LENGTH} characters")
+        spec, _ = self.target_of(request, found)
+        # The path is a part of the ID, so that a reused ID cannot pass for another file.
+        single = self._links.single_write(found, f"{upload}\0{request.path}")
+        try:
+            if (stored := await result_of(single)) is None:
+                check_unused(found)
+                async with single.claimed():
+                    if (stored := await result_of(single)) is None:
+                        return await self.publish(request, found, source, single)
+        except FileNotFound:
+            if await single.has_result():
+                await _measure(source, set())  # a client that is still sending would get a reset
+            raise
+        size, digests = await _measure(source, {"sha256", *(each.algorithm for each in spec.digests)})
+        is_declared = spec.size in (None, size) and all(
+            digests[each.algorithm] == each.value for each in spec.digests
+        )
+        if not is_declared or not await single.has_stored(size, digests["sha256"]):
+            raise FileAlreadyExists("this upload ID has stored other content; use a new ID for each file")
+        return stored
 
     async def _remaining(self, request: Request) -> int | UnsetType:
         """Return the number of uses that are neither counted nor claimed. A use is counted after its response."""
@@ -214,6 +240,19 @@ async def result_of(single: SingleWrite) -> LinkUpload | None:
     """Return the file that an earlier request has stored, if any."""
     result = await single.result()
     return None if result is None else LinkUpload(paths.name(result.path), result.path, result.size)
+
+
+async def _measure(source: Source, algorithms: set[str]) -> tuple[int, dict[str, bytes]]:
+    """Read a body without storing it, and return its size and digests."""
+    hashers = {name: hashlib.new(name, usedforsecurity=False) for name in algorithms}
+    size = 0
+    async for chunk in source.chunks():
+        size += len(chunk)
+        if size > source.max_size:
+            raise PayloadTooLarge(f"the body exceeds the limit of {size_text(source.max_size)}")
+        for hasher in hashers.values():
+            hasher.update(chunk)
+    return size, {name: hasher.digest() for name, hasher in hashers.items()}
 
 
 def _path_of(request: Request, found: FoundLink) -> str:
