@@ -74,9 +74,9 @@ def test_the_empty_folders_of_a_dropped_tree_are_named(blank, admin, tmp_path):
     drop(tmp_path / "tree/empty")
     blank.wait_for_selector("text=0 files sent. 1 empty folder left out")
     drop(tmp_path / "tree")
-    blank.wait_for_selector("text=1 file sent. 3 empty folders left out")
+    blank.wait_for_selector("text=1 file sent. 2 empty folders left out")
     left_out = blank.locator("#sent li", has_text="left out").locator("span:first-child").all_inner_texts()
-    assert sorted(left_out) == ["empty/", "tree/empty/", "tree/hollow/inner/"]
+    assert sorted(left_out) == ["tree/empty/", "tree/hollow/inner/"]
     assert admin.read("/inbox/tree/full/f") == b"x"
 
 

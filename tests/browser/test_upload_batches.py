@@ -152,7 +152,8 @@ def test_a_large_file_is_not_continued_with_other_content(blank, daemon, admin, 
         os.utime(film, (0, 1_000_000_000))
         blank.set_input_files("#pick-files", film)
         advance(blank, requests)
-    finish(blank)
+    allow(blank)
+    expect(panel(blank)).to_contain_text(re.compile("Unfinished uploads.*1 of 2"))
     assert tree(admin, home) == {"film": content}
 
 
@@ -174,6 +175,7 @@ def test_changed_sources_fail_by_name(gated, admin, home, card):
     expect(panel(gated)).to_contain_text(re.compile("2 uploads failed.*2 files: Changed.*00[12].jpg.*00[12].jpg"))
     assert_accessible(gated)
     choose_again(gated, card)
+    button(dialog(gated), "Continue").click()
     expect(panel(gated)).to_contain_text(re.compile("1 upload failed.*No longer in the chosen folder.*002.jpg"))
     assert tree(admin, f"{home}/card") == contents(card)
     button(panel(gated), "Close").click()
@@ -296,3 +298,108 @@ def test_a_link_says_how_many_files_remain(page, daemon, admin, home):
     admin.share(home, upload=True, max_uses=5)
     page.goto(f"{daemon.origin}/#links")
     expect(page.locator("main")).to_contain_text("0 files received, 5 more allowed")
+
+
+@pytest.fixture
+def other_card(tmp_path):
+    """A card with the same names and sizes."""
+    other = make_card(tmp_path / "other", 10)
+    for path in other.rglob("*.jpg"):
+        path.write_bytes(path.read_bytes()[::-1])
+        os.utime(path, (0, 1_000_000_000))
+    return other
+
+
+def wait_until_held(page):
+    wait_for(page, lambda: page.evaluate("gate.held.length"))
+
+
+def test_a_second_card_does_not_replace_a_running_one(gated, admin, home, card, other_card):
+    for each in (card, other_card):
+        gated.set_input_files("#pick-folder", each)
+    expect(panel(gated)).to_contain_text("0 of 20")
+    allow(gated)
+    button(gated, "Keep both").click()
+    finish(gated)
+    assert set(tree(admin, home).values()) == {*contents(card).values(), *contents(other_card).values()}
+
+
+def test_the_wrong_card_does_not_continue_an_upload(gated, admin, home, card, other_card):
+    gated.set_input_files("#pick-folder", card)
+    wait_until_held(gated)
+    gated.reload()
+    choose_again(gated, other_card)
+    expect(dialog(gated)).to_contain_text("other versions of 10 missing files")
+    button(dialog(gated), "Cancel").click()
+    choose_again(gated, card)
+    finish(gated)
+    assert tree(admin, f"{home}/card") == contents(card)
+
+
+def test_a_link_keeps_asking_for_the_first_card(gated, admin, home, card, other_card):
+    gated.goto(admin.share(home, upload=True, max_uses=30).url)
+    gated.set_input_files("#folder", card)
+    wait_until_held(gated)
+    gated.reload()
+    allow(gated)
+    gated.set_input_files("#folder", other_card)
+    expect(gated.locator("#state")).to_contain_text("10 files sent. 10 may be missing")
+
+
+def test_equal_names_in_one_choice_all_arrive(gated, admin, home, card, other_card):
+    drop(gated, card / "DCIM", other_card / "DCIM", card / "DCIM/001.jpg", other_card / "DCIM/001.jpg")
+    finish(gated)
+    found = tree(admin, home)
+    assert len(found) == 22
+    assert found["001 (1).jpg"] == found["DCIM (1)/001.jpg"] != found["001.jpg"]
+
+
+def test_a_second_tab_does_not_repeat_a_link_upload(gated, admin, home, card):
+    gated.goto(admin.share(home, upload=True, max_uses=30).url)
+    gated.set_input_files("#folder", card)
+    wait_until_held(gated)
+    second = gated.context.new_page()
+    second.goto(gated.url)
+    second.set_input_files("#folder", card)
+    expect(second.locator("#state")).to_contain_text("Another tab is working on this upload")
+
+
+def test_a_link_sends_a_finished_file_again(page, admin, home, card):
+    page.goto(admin.share(home, upload=True, max_uses=5).url)
+    for left in (4, 3):
+        page.set_input_files("#files", card / "DCIM/001.jpg")
+        expect(page.locator("#remaining")).to_contain_text(f"{left} more")
+        expect(page.locator("#state")).to_have_text("1 file sent.")
+
+
+def test_retry_does_not_replace_a_newer_file(gated, alice, home, card):
+    alice.request("PUT", f"/v1/files{home}/001.jpg", b"old")
+    allow(gated)
+    gated.set_input_files("#pick-files", card / "DCIM/001.jpg")
+    button(gated, "Replace").wait_for()
+    allow(gated, 0)
+    button(gated, "Replace").click()
+    gated.set_input_files("#pick-files", card / "DCIM/002.jpg")
+    wait_for(gated, lambda: gated.evaluate("gate.held.length") == 2)
+    advance(gated, 1)
+    alice.request("PUT", f"/v1/files{home}/001.jpg", b"newer")
+    allow(gated)
+    button(gated, "Retry").click()
+    expect(panel(gated)).to_contain_text("001.jpg already exists")
+
+
+def test_a_file_that_is_chosen_again_is_compared_with_the_server(gated, alice, admin, home, card):
+    gated.set_input_files("#pick-folder", card)
+    advance(gated, 3)
+    expect(panel(gated)).to_contain_text("3 of 10")
+    name = min(tree(admin, home))
+    alice.request("PUT", f"/v1/files{home}/{name}", bytes(1000))
+    gated.set_input_files("#pick-folder", card)
+    allow(gated)
+    expect(panel(gated)).to_contain_text(f"{name} already exists")
+
+
+def test_equal_names_in_the_dialog_all_arrive(page, admin, home, card, other_card):
+    page.set_input_files("#pick-files", [card / "DCIM/001.jpg", other_card / "DCIM/001.jpg"])
+    expect(panel(page)).to_contain_text("Uploads finished")
+    assert sorted(tree(admin, home)) == ["001 (1).jpg", "001.jpg"]

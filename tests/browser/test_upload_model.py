@@ -13,7 +13,7 @@ import pytest
 from tests.browser.test_upload_batches import choose_again, panel, tree
 from tests.browser.test_uploads import contents, open_empty
 from tests.support import upload_faults
-from tests.support.browser import button, wait_for
+from tests.support.browser import button, dialog, wait_for
 
 _STEPS = 10
 _MAX_ANSWERS = 8
@@ -57,6 +57,11 @@ class Session:
             self.chosen = contents(self.card)
             choose_again(self.page, self.card)
         wait_for(self.page, lambda: before.evaluate("(element) => !element.isConnected"))
+        # The panel is busy while it asks about edited files.
+        question = button(dialog(self.page), "Continue")
+        wait_for(self.page, lambda: question.count() or "Reading" not in self.page.evaluate(_STATE)[0])
+        if question.count():
+            question.click()
 
     def send(self):
         upload_faults.allow(self.page, self.rng.randint(1, 4))

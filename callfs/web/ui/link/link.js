@@ -14,7 +14,7 @@ const MAX_SHOWN_REMAINING = 1000;
 const byId = (id) => document.getElementById(id);
 const { token, remaining } = byId("upload").dataset;
 const target = new LinkTarget(token, remaining ? Number(remaining) : Infinity);
-const uploads = new Uploads(target, update);
+const uploads = new Uploads(target, update, (text) => confirm(text));
 const { queue } = uploads;
 const invitation = byId("state").textContent;
 let maxRows = ROWS_PER_STEP;
@@ -100,6 +100,7 @@ const ready = sha256(new Blob([token])).then((digest) => void uploads.setOwner(`
 
 function add(choice) {
   problem = "";
+  if (!uploads.busy) uploads.clearFinished();
   ready.then(() => uploads.add(choice, "/")).catch(report);
 }
 

@@ -1,7 +1,7 @@
 // One choice of files and folders for one destination, and the state of each of them.
 
 import { join, parentOf } from "../common/paths.js";
-import { SourceChanged } from "./digests.js";
+import { matchesSums, SourceChanged } from "./digests.js";
 
 /**
  * The part of an item that the browser remembers.
@@ -11,6 +11,7 @@ import { SourceChanged } from "./digests.js";
  * @property {State} state
  * @property {boolean} isFolder
  * @property {number} size
+ * @property {number} [lastModified]
  * @property {string[]} sums The checksums of the leading blocks. They cover all content that the server may have.
  * @property {string} [upload] The URL or ID of its unfinished upload in chunks.
  * @property {number} [number] The number in its name, once the user has chosen "Keep both".
@@ -23,7 +24,7 @@ import { SourceChanged } from "./digests.js";
  * @typedef {object} Progress
  * @property {File} [file] It is missing after a reload, and once it has become unreadable.
  * @property {boolean} [isUnchecked] Whether `file` was chosen again, and has not been compared with `sums` yet.
- * @property {boolean} [mayResend] Whether it was chosen again after it was stored. If the server lacks it, it is sent.
+ * @property {boolean} [wasStored] Whether it was chosen again after it was stored. It waits until that is confirmed.
  * @property {boolean} [replace]
  * @property {boolean} [tried] Whether a request may have stored it although no response said so.
  * @property {number} [sent] The bytes sent.
@@ -44,6 +45,8 @@ import { SourceChanged } from "./digests.js";
  */
 
 const NOT_CHOSEN = "No longer in the chosen folder.";
+// A checksum that no block has. It makes the queue discard what it has sent of the earlier file.
+const OTHER_SIZE = "another size";
 
 /** @type {(source: string) => string} */
 const rootOf = (source) => source.split("/", 1)[0];
@@ -141,6 +144,31 @@ export class Batch {
   }
 
   /**
+   * Return the entries that have the name of a missing item, but are not its file. They may be from another card.
+   * @param {import("./sources.js").Choice} choice
+   */
+  async rivalsIn({ entries }) {
+    const rivals = [];
+    for (const entry of entries) {
+      const { source, file } = entry;
+      const item = this.items.get(source);
+      if (!file || item?.lastModified === undefined || ["stored", "skipped"].includes(item.state)) continue;
+      const sums = item.sums.filter((sum) => sum !== OTHER_SIZE);
+      if (!this.expects(entry) || !(await matchesSums(file, sums).catch(() => false))) rivals.push(entry);
+    }
+    return rivals;
+  }
+
+  /**
+   * Return whether an entry has the name, size and time of an item.
+   * @param {import("./sources.js").Entry} entry
+   */
+  expects({ source, file }) {
+    const item = this.items.get(source);
+    return item !== undefined && item.size === (file?.size ?? 0) && item.lastModified === file?.lastModified;
+  }
+
+  /**
    * Add the new entries of a choice, and give the known ones their files. Return the items to queue.
    * @param {import("./sources.js").Choice} choice
    */
@@ -168,10 +196,10 @@ export class Batch {
     if (isUnreadable) {
       this.update(item, { state: "failed", problem: new SourceChanged().message, file: undefined });
     } else {
-      const isStored = item.state === "stored" && item.size === size;
+      const wasStored = item.state === "stored" || item.wasStored;
       // Equal sizes and times prove nothing: two cameras can give different pictures the same name, size and time.
-      const sums = item.size === size ? item.sums : ["another size"];
-      this.update(item, { state: isStored ? "stored" : "waiting", file, isFolder, size, sums, isUnchecked: true, mayResend: isStored, replace: false });
+      const sums = item.size === size ? item.sums : [OTHER_SIZE];
+      this.update(item, { state: "waiting", file, isFolder, size, lastModified: file?.lastModified, sums, isUnchecked: true, wasStored, replace: false });
     }
     return item;
   }
@@ -181,6 +209,6 @@ export class Batch {
  * @param {Item} item
  * @returns {Record}
  */
-export function recordOf({ source, path, state, isFolder, size, sums, upload, number, isPrivate, problem }) {
-  return { source, path, state, isFolder, size, sums, upload, number, isPrivate, problem };
+export function recordOf({ source, path, state, isFolder, size, lastModified, sums, upload, number, isPrivate, problem }) {
+  return { source, path, state, isFolder, size, lastModified, sums, upload, number, isPrivate, problem };
 }

@@ -102,7 +102,7 @@ async function noteCursor(header, signal) {
 }
 
 /** Return whether a path does not exist. An entry that is only hidden from the user may exist. */
-async function isMissing(path, signal) {
+export async function isMissing(path, signal) {
   try {
     await request("HEAD", urlOf(path), { signal });
     return false;

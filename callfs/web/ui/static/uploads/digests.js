@@ -40,6 +40,18 @@ export async function blockSum(file, index) {
   return `${(first >>> 0).toString(36)}.${(second >>> 0).toString(36)}`;
 }
 
+/**
+ * Return whether the leading blocks of a file have these checksums.
+ * @type {(file: Blob, sums: string[], signal?: AbortSignal) => Promise<boolean>}
+ */
+export async function matchesSums(file, sums, signal) {
+  for (const [index, sum] of sums.entries()) {
+    signal?.throwIfAborted();
+    if ((await blockSum(file, index)) !== sum) return false;
+  }
+  return true;
+}
+
 /** @type {number[]} */
 const PRIMES = [];
 for (let number = 2; PRIMES.length < 64; number++) if (PRIMES.every((prime) => number % prime)) PRIMES.push(number);

@@ -39,6 +39,8 @@ export class LinkTarget {
   /** @type {(item: Item, attempt: Attempt) => Promise<"stored" | "skipped">} */
   async send(item, attempt) {
     if (!item.file) return "skipped";
+    // A link shows no files, and the server has confirmed this content earlier in the batch.
+    if (item.wasStored) return "stored";
     const url = `${this.token}/${encodePath(item.source)}?rename=true`;
     try {
       const result = await (item.size > CHUNK_BYTES ? sendLarge : sendWhole)(item, item.file, url, attempt);

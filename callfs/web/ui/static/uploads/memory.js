@@ -5,6 +5,7 @@
 
 import { Batch, recordOf } from "./batch.js";
 
+// The server keeps the results of a link's uploads equally long.
 const MAX_AGE_MS = 30 * 24 * 3600_000;
 // Items are stored in pages, so that a large batch takes few writes.
 const PAGE_ITEMS = 200;

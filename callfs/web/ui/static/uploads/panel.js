@@ -32,7 +32,7 @@ function update() {
   }, RENDER_DELAY_MS);
 }
 
-export const uploads = new Uploads({ send, discard, prepare, absent }, update);
+export const uploads = new Uploads({ send, discard, prepare, absent }, update, (text) => confirm("Continue with different files?", text, "Continue"));
 const { queue } = uploads;
 setInterval(() => uploads.busy && update(), 500);
 addEventListener("beforeunload", (event) => uploads.busy && event.preventDefault());

@@ -3,7 +3,7 @@
 
 import { Patience, sleep } from "../common/busy.js";
 import { maxInFlight } from "../common/parallel.js";
-import { BLOCK_BYTES, blockSum, read, SourceChanged } from "./digests.js";
+import { BLOCK_BYTES, blockSum, matchesSums, read, SourceChanged } from "./digests.js";
 
 /**
  * @typedef {import("./batch.js").Item} Item
@@ -58,15 +58,6 @@ async function noteSums({ file, sums }, end, signal) {
   }
 }
 
-/** @type {(item: Item, signal: AbortSignal) => Promise<boolean>} */
-async function matchesSums({ file, sums }, signal) {
-  for (const [index, sum] of sums.entries()) {
-    signal.throwIfAborted();
-    if (!file || (await blockSum(file, index)) !== sum) return false;
-  }
-  return true;
-}
-
 /**
  * A browser reports a request with an unreadable file as a network error.
  * @type {(item: Item) => Promise<boolean>}
@@ -112,7 +103,7 @@ export class Queue {
     this.#stop((item) => added.has(item));
     this.#stopVerifying(batch);
     for (const item of items) {
-      if (!["stored", "waiting"].includes(item.state)) batch.update(item, { state: "waiting", problem: undefined });
+      if (item.state !== "waiting") batch.update(item, { state: "waiting", problem: undefined });
     }
     this.#waiting = items.toReversed().concat(this.#waiting);
     batch.isVerified = false;
@@ -193,12 +184,14 @@ export class Queue {
     let outcome;
     try {
       outcome = { state: await this.#persevere(() => this.#attempt(item, signal), signal, item) };
+      // The user agreed to replace one file, and not the one that may be there later.
+      if (outcome.state === "stored") outcome.replace = false;
     } catch (error) {
       outcome = { state: "failed", problem: /** @type {Error} */ (error).message };
       if (error instanceof SourceChanged) outcome.file = undefined;
     }
     if (signal.aborted) return;
-    item.batch.update(item, { ...outcome, sent: 0 });
+    item.batch.update(item, { ...outcome, sent: 0, wasStored: false });
     this.running.delete(item);
     this.#next();
   }
@@ -206,15 +199,13 @@ export class Queue {
   /** @type {(item: Item, signal: AbortSignal) => Promise<import("./batch.js").State>} */
   async #attempt(item, signal) {
     const { batch } = item;
-    if (item.isUnchecked && !(await matchesSums(item, signal))) {
+    if (item.isUnchecked && item.file && !(await matchesSums(item.file, item.sums, signal))) {
       signal.throwIfAborted();
       this.target.discard(item);
-      batch.update(item, { state: "waiting", sums: [], upload: undefined, tried: false });
+      batch.update(item, { sums: [], upload: undefined, tried: false, wasStored: false });
     }
     signal.throwIfAborted();
     item.isUnchecked = false;
-    if (item.state === "stored") return "stored";
-    item.mayResend = false;
     const state = await this.target.send(item, {
       signal,
       noteSums: (end) => noteSums(item, end, signal),
@@ -294,8 +285,6 @@ export class Queue {
     });
     if (stop.signal.aborted) return;
     for (const item of absent) batch.update(item, { state: "failed", problem, tried: false });
-    const again = absent.filter((item) => item.mayResend);
-    if (again.length) return this.add(batch, again);
     this.#verifying.delete(batch);
     this.#unverified.delete(batch);
     batch.isVerified = true;

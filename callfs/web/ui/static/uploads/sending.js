@@ -5,7 +5,7 @@ import { ApiError, authorization, createFolder, credential, etagOf, failure, req
 import { isWithin, join, nameOf, parentOf } from "../common/paths.js";
 import { MAX_NUMBER, numbered } from "../files/conflicts.js";
 import { isPrivate } from "../files/kinds.js";
-import { conditionsAt, createParent, findGone, headOf } from "./destination.js";
+import { conditionsAt, createParent, findGone, headOf, isMissing } from "./destination.js";
 import { sha256 } from "./digests.js";
 import { LARGE_BYTES } from "./queue.js";
 
@@ -63,11 +63,13 @@ async function sendFile(item, attempt) {
 /** Store a file and return null, or return the headers of the entry that has its name. */
 async function store(item, attempt) {
   const { signal } = attempt;
-  if (!item.upload && (item.tried || (!item.replace && item.size > LARGE_BYTES / 8))) {
+  if (!item.upload && (item.tried || item.wasStored || (!item.replace && item.size > LARGE_BYTES / 8))) {
     // The response to an earlier attempt may have been lost.
     const existing = await headOf(item.path, signal);
     if (existing && !item.replace) return existing;
     if (existing && (await isSame(existing, item, signal))) return null;
+    // The user may add files here, but not see them.
+    if (!existing && item.wasStored && !(await isMissing(item.path, signal))) return null;
   }
   item.tried = true;
   try {

@@ -3,6 +3,8 @@
 // File handles are used only to find the files of a remembered batch again. They cannot list a folder reliably:
 // Chromium silently hides names such as "a.lnk", "desktop.ini" and "12:30.jpg" from them.
 
+import { withSuffix } from "../common/paths.js";
+
 /**
  * A file, or an empty folder if it has neither `file` nor `isUnreadable`. `source` is its path within the choice.
  * @typedef {{source: string, file?: File, isUnreadable?: boolean}} Entry
@@ -12,11 +14,28 @@
  */
 
 /**
+ * Number the repeated names, as Chromium does for a drop. One choice can have files and folders from several folders.
+ * @param {{name: string, isFolder?: boolean}[]} roots
+ */
+function distinctNames(roots) {
+  const taken = new Set(roots.map(({ name }) => name));
+  const seen = new Set();
+  return roots.map(({ name, isFolder }) => {
+    let free = name;
+    for (let number = 1; seen.has(name) && taken.has(free); number++) free = isFolder ? `${name} (${number})` : withSuffix(name, number);
+    seen.add(name);
+    taken.add(free);
+    return free;
+  });
+}
+
+/**
  * @param {File[]} files The files of an input element.
  * @returns {Choice}
  */
 export function picked(files) {
-  const entries = files.map((file) => ({ source: file.webkitRelativePath || file.name, file }));
+  const names = distinctNames(files.map((file) => ({ name: file.webkitRelativePath || file.name })));
+  const entries = files.map((file, index) => ({ source: names[index], file }));
   return { entries, isComplete: true, omitsEmptyFolders: files.some((file) => file.webkitRelativePath) };
 }
 
@@ -32,9 +51,10 @@ export async function dropped(transfer) {
   const handles = isSecureContext ? items.map((item) => /** @type {any} */ (item).getAsFileSystemHandle?.().catch(() => null)) : [];
   /** @type {Entry[]} */
   const entries = [];
-  for (const { entry, file } of roots) {
-    if (entry) await addDropped(entry, entry.name, entries);
-    else if (file) entries.push({ source: file.name, file });
+  const names = distinctNames(roots.map(({ entry, file }) => ({ name: (entry ?? file)?.name ?? "", isFolder: entry?.isDirectory })));
+  for (const [index, { entry, file }] of roots.entries()) {
+    if (entry) await addDropped(entry, names[index], entries);
+    else if (file) entries.push({ source: names[index], file });
   }
   return { entries, isComplete: true, handles: (await Promise.all(handles)).filter(Boolean) };
 }
@@ -82,8 +102,9 @@ export async function reopened(handles) {
       // The batch goes on asking for these files.
     }
   }
-  for (const handle of handles) {
-    if ((await handle.requestPermission().catch(() => "denied")) === "granted") await add(handle, handle.name);
+  const names = distinctNames(handles.map(({ name, kind }) => ({ name, isFolder: kind === "directory" })));
+  for (const [index, handle] of handles.entries()) {
+    if ((await handle.requestPermission().catch(() => "denied")) === "granted") await add(handle, names[index]);
   }
   return { entries };
 }

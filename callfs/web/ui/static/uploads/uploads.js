@@ -2,6 +2,7 @@
 //
 // A batch is saved before its first file is sent, and forgotten only when it is finished or the user discards it.
 
+import { countText } from "../common/format.js";
 import { Batch } from "./batch.js";
 import * as memory from "./memory.js";
 import { Queue } from "./queue.js";
@@ -12,6 +13,11 @@ import * as tabs from "./tabs.js";
 
 const SAVE_DELAY_MS = 500;
 const IN_OTHER_TAB = "Another tab is working on this upload.";
+
+/** @type {(rivals: import("./sources.js").Entry[]) => string} */
+const warningOf = (rivals) =>
+  `This choice has other versions of ${countText(rivals.length, "missing file")}, such as ${rivals[0].source}. ` +
+  "If you continue, the earlier versions are not uploaded. If this is another card or folder, cancel.";
 
 export class Uploads {
   /** @type {Batch[]} The batches that this tab is sending or has sent. */
@@ -34,8 +40,10 @@ export class Uploads {
   /**
    * @param {import("./queue.js").Target} target
    * @param {() => void} changed It is called when the state changes.
+   * @param {(text: string) => boolean | Promise<boolean>} confirm Asks whether other files may replace missing ones.
    */
-  constructor(target, changed) {
+  constructor(target, changed, confirm) {
+    this.confirm = confirm;
     this.target = target;
     this.changed = changed;
     this.queue = new Queue(target, {
@@ -117,17 +125,36 @@ export class Uploads {
   }
 
   /**
-   * Upload a choice into a folder. If it overlaps an earlier batch for that folder, it continues that batch.
+   * Upload a choice into a folder. It continues the earlier batches for that folder, but replaces no missing file.
    * @type {(choosing: Choice | Promise<Choice>, folder: string) => Promise<void>}
    */
   add(choosing, folder) {
-    return this.#read(choosing, async (choice, owner) => {
+    return this.#read(choosing, async (choice, owner, check) => {
       if (!choice.entries.length) throw new Error("No files were chosen. To upload an empty folder, drop it on the page.");
-      const earlier = [...this.batches, ...this.interrupted].find((batch) => batch.header.folder === folder && batch.overlaps(choice));
-      if (earlier) return this.#take(earlier);
+      let rest = choice;
+      for (const batch of await this.#batchesFor(owner, folder)) {
+        if (!batch.overlaps(rest)) continue;
+        const rivals = new Set(await batch.rivalsIn(rest));
+        const own = new Set(rest.entries.filter((entry) => !rivals.has(entry) && batch.expects(entry)));
+        if (!rivals.size) return this.#start(await this.#take(batch), rest, check);
+        if (own.size) await this.#start(await this.#take(batch), { entries: [...own] }, check);
+        rest = { ...rest, entries: rest.entries.filter((entry) => !own.has(entry)), isComplete: rest.isComplete && !own.size };
+      }
       const id = [...crypto.getRandomValues(new Uint32Array(4))].map((each) => each.toString(36)).join("-");
-      return Object.assign(new Batch({ id, owner, folder }), { unlock: await tabs.take(id, true) });
+      await this.#start(Object.assign(new Batch({ id, owner, folder }), { unlock: await tabs.take(id, true) }), rest, check);
     });
+  }
+
+  /**
+   * Return the batches of all tabs for a folder, the unfinished ones first.
+   * @type {(owner: string, folder: string) => Promise<Batch[]>}
+   */
+  async #batchesFor(owner, folder) {
+    const here = [...this.batches, ...this.interrupted];
+    const ids = (await memory.list(owner).catch(() => [])).filter((id) => !here.some(({ header }) => header.id === id));
+    const others = await Promise.all(ids.map((id) => memory.load(id).catch(() => undefined)));
+    const all = [...here, ...others.filter((batch) => batch !== undefined)];
+    return all.filter(({ header }) => header.folder === folder).sort((first, second) => Number(first.isFinished) - Number(second.isFinished));
   }
 
   /**
@@ -135,39 +162,49 @@ export class Uploads {
    * @type {(batch: Batch, choosing?: Choice) => Promise<void>}
    */
   resume(batch, choosing) {
-    return this.#read(choosing ?? reopened(batch.header.handles ?? []), async (choice) => {
-      if (batch.overlaps(choice) || (!choosing && !batch.withoutFile().length)) return this.#take(batch);
+    return this.#read(choosing ?? reopened(batch.header.handles ?? []), async (choice, _, check) => {
+      const rivals = await batch.rivalsIn(choice);
+      check();
+      if (rivals.length && !(await this.confirm(warningOf(rivals)))) return;
+      if (batch.overlaps(choice) || (!choosing && !batch.withoutFile().length)) return this.#start(await this.#take(batch), choice, check);
       if (choosing) throw new Error("These are not the files of this upload. Choose the same files or folder as before.");
       batch.header.handles = undefined;
       throw new Error("The files are not available. Connect their card or drive, and choose them again.");
     });
   }
 
-  /** @type {(choosing: Choice | Promise<Choice>, batchFor: (choice: Choice, owner: string) => Promise<Batch>) => Promise<void>} */
-  #read(choosing, batchFor) {
+  /** @type {(choosing: Choice | Promise<Choice>, job: (choice: Choice, owner: string, check: () => void) => Promise<void>) => Promise<void>} */
+  #read(choosing, job) {
     this.#reading += 1;
     this.changed();
     return this.#inTurn(async (owner, check) => {
       const choice = await choosing;
       check();
-      const batch = await batchFor(choice, owner);
-      // Running items must not finish with the files that they had before.
-      const unfinished = [...batch.items.values()].filter((item) => item.file && (item.state === "waiting" || item.isUnchecked));
-      this.queue.remove(batch);
-      const items = new Set([...unfinished, ...batch.include(choice)]);
-      await this.#save(batch);
-      if (owner !== this.#owner) this.#release(batch);
-      check();
-      this.interrupted = this.interrupted.filter(({ header }) => header.id !== batch.header.id);
-      if (!this.batches.includes(batch)) this.batches.push(batch);
-      batch.gone = undefined;
-      tabs.announce();
-      this.target.prepare?.(batch).then(() => this.#save(batch));
-      this.queue.add(batch, [...items].filter((item) => item.file || item.isFolder));
+      await job(choice, owner, check);
     }).finally(() => {
       this.#reading -= 1;
       this.changed();
     });
+  }
+
+  /**
+   * Include a choice in a batch that this tab has taken, and queue its items.
+   * @type {(batch: Batch, choice: Choice, check: () => void) => Promise<void>}
+   */
+  async #start(batch, choice, check) {
+    // Running items must not finish with the files that they had before.
+    const unfinished = batch.inState("waiting").filter(({ file }) => file);
+    this.queue.remove(batch);
+    const items = new Set([...unfinished, ...batch.include(choice)]);
+    await this.#save(batch);
+    if (batch.header.owner !== this.#owner) this.#release(batch);
+    check();
+    this.interrupted = this.interrupted.filter(({ header }) => header.id !== batch.header.id);
+    if (!this.batches.includes(batch)) this.batches.push(batch);
+    batch.gone = undefined;
+    tabs.announce();
+    this.target.prepare?.(batch).then(() => this.#save(batch));
+    this.queue.add(batch, [...items].filter((item) => item.file || item.isFolder));
   }
 
   /**
