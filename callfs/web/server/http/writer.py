@@ -169,7 +169,7 @@ class ResponseWriter(Protocol):
 
     def should_hold(self, status: int) -> bool:
         """Return whether the response that is about to start joins the :class:`HeldResponses`."""
-        raise NotImplementedError
+        return False
 
     def input_progress(self) -> int | None:
         """See :class:`HeldResponses`."""

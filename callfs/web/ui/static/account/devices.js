@@ -46,14 +46,13 @@ function AddressWarning({ url }) {
  * @param {Me} me
  */
 async function folderChoices(me) {
-  /** @type {{items: {path: string, level: string}[]}} */
   /** @type {{items: import("./key-access.js").Access[]}} */
   const { items } = await get("shared");
   const paths = items.map(({ path }) => path);
   const home = `/home/${me.user}`;
   const choices = items
     .filter(({ path }) => path !== home && path !== "/")
-    .map(({ path, level }) => [path, lowerLevel(level, "write") === "write" ? path : `${path} (${LEVELS[lowerLevel(level, "write")].toLowerCase()})`]);
+    .map(({ path, level }) => [path, lowerLevel(level, "write") === "write" ? path : `${path} (${LEVELS[level].toLowerCase()})`]);
   if (paths.includes(home)) choices.unshift([home, "My home folder"]);
   return [...choices, [ANOTHER_FOLDER, "Another folder…"], ["/", me.is_admin ? "All files of all users" : "All folders that I can open"]];
 }
