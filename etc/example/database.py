@@ -1,5 +1,6 @@
 """The application's own database: its customers, and the names of their attachments."""
 
+import json
 import sqlite3
 import time
 from uuid import uuid4
@@ -9,6 +10,7 @@ PRAGMA secure_delete = ON;
 -- A closed customer has no name, and keeps the row until their files are known to be erased.
 CREATE TABLE IF NOT EXISTS customers (id TEXT PRIMARY KEY, name TEXT UNIQUE, closed_at REAL);
 CREATE TABLE IF NOT EXISTS attachments (id TEXT PRIMARY KEY, customer TEXT NOT NULL, name TEXT NOT NULL);
+CREATE INDEX IF NOT EXISTS attachments_by_customer ON attachments (customer);
 """
 
 
@@ -48,6 +50,14 @@ class Database:
         attachment = str(uuid4())
         self._execute("INSERT INTO attachments VALUES (?, ?, ?)", (attachment, customer, name))
         return attachment
+
+    def trim_attachments(self, customer: str, stored: list[str]) -> None:
+        """Delete the names whose file has not arrived, except the last 100. No quota limits those."""
+        self._execute(
+            """DELETE FROM attachments WHERE rowid IN (SELECT rowid FROM attachments WHERE customer = ?
+            AND id NOT IN (SELECT value FROM json_each(?)) ORDER BY rowid DESC LIMIT -1 OFFSET 100)""",
+            (customer, json.dumps(stored)),
+        )
 
     def attachment_name(self, attachment: str) -> str:
         """Return an attachment's name, or its ID if the name is unknown."""

@@ -468,6 +468,16 @@ def test_an_erased_customer_reaches_nothing_of_a_namesake(page, example, files):
     assert files.read(f"{new}/cv.txt") == b"secret"
 
 
+def test_attachments_that_never_arrive_do_not_fill_the_database(page, example):
+    choose(page, "New attachment", "kept.txt", "text/plain", b"text")
+    expect(page.locator("#attachments li")).to_have_count(1)
+    for _ in range(110):
+        call(page, "POST", "attachment", name="abandoned")
+    with example.database() as database:
+        query = "SELECT name, count(*) FROM attachments WHERE name IN ('kept.txt', 'abandoned') GROUP BY name"
+        assert dict(database.execute(query)) == {"kept.txt": 1, "abandoned": 101}
+
+
 def test_an_attachment_whose_response_is_lost_can_be_deleted(page, example, files):
     def lose_response(route):
         route.fetch()
