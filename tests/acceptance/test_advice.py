@@ -8,10 +8,14 @@ from contextlib import closing, contextmanager
 
 import pytest
 
+from callfs.client import Client
+from callfs.jobs.health import webhooks
 from tests.acceptance.test_backup import command
 from tests.support.advice import follows_advice
 from tests.support.daemon import WITH_HISTORY, callfs
 from tests.support.damage import flip, sidecar_path
+from tests.support.feed import LOOPBACK, Receiver
+from tests.support.limited_daemon import limited
 from tests.support.waiting import eventually
 
 SETTINGS = {"integrity": {"max_backup_age": 0}}
@@ -119,3 +123,18 @@ def test_a_damaged_database(node):
         node.terminate()
         node.fsck("--salvage")
         assert node.start().client().content("/file") == b"content"
+
+
+@follows_advice("callfs.jobs.health.webhooks", "callfs webhook test", "callfs webhook enable")
+@pytest.mark.parametrize(("status", "verb"), [(503, "test"), (410, "enable")])
+def test_a_webhook_that_does_not_deliver(start_daemon, status, verb):
+    settings = {**LOOPBACK, "auth": {"key_secret": "a secret for the webhooks' keys"}}
+    node = start_daemon(settings, launcher=limited(webhooks, "MAX_FAILURE_SECONDS", 0))
+    login = {"CALLFS_CLIENT_URL": node.origin, "CALLFS_CLIENT_KEY": node.keys["carol"]}
+    with closing(Receiver()) as receiver, Client(node.origin, node.keys["carol"]) as admin:
+        receiver.status = status
+        hook = admin.add_webhook(receiver.url, "/docs")
+        admin.write("/docs/file", b"")
+        with following(node, f"callfs webhook {verb} {hook.id}"):
+            receiver.status = 204
+            assert callfs("webhook", verb, hook.id, environment=login).returncode == 0
