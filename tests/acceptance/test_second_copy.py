@@ -262,9 +262,11 @@ class TestInTheBackground:
         and removed through every other node. When it is back, all is as it was left.
         """
         contents = {f"{home}/{number}": fresh() for number in range(5)}
+        made = metric(clients[0], series := 'callfs_replications_total{status="made"}')
         for path, content in contents.items():
             clients[0].stored(path, content)
         soon(lambda: set(contents.values()) <= set(tier.contents()), "the copies")
+        soon(lambda: metric(clients[0], series) >= made + len(contents), "their records, which follow the objects")
         cluster.nodes[0].kill()
         others = clients[1:]
         for path, content in contents.items():

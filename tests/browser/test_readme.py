@@ -13,6 +13,7 @@ def test_upload_with_a_signed_url(browser, start_daemon):
         visit(page, daemon.origin)
         page.on("dialog", lambda prompt: prompt.accept(url))
         with page.expect_navigation():
-            page.evaluate(f"async () => {{ {block('README', 'await fetch')} }}")
+            # The script ends with a navigation, which can destroy the result of an awaited call.
+            page.evaluate(f"() => void (async () => {{ {block('README', 'await fetch')} }})()")
         assert page.inner_text("body") == "Hello from a browser"
         assert alice.read("/eve/hello.txt") == b"Hello from a browser"
