@@ -285,6 +285,32 @@ class TestWritesWithoutClient(EngineCase):
             await (self.refused(ServerBusy, done) if has_left else done)
             assert await self.content(path) == expected
 
+    async def test_a_client_can_leave_and_delete_the_file_while_its_command_is_on_the_way(self):
+        self.filesystem = self.make_filesystem(settings=EngineSettings(instance_id=NODE, has_one_writer=True))
+        session = self.filesystem.session(ALICE)
+        changes = {
+            "delete": lambda top: session.remove(f"{top}/f"),
+            "move": lambda top: session.move(MoveRequest(source=f"{top}/f", destination=f"{top}/moved")),
+            "delete-parent": lambda top: session.remove(top, recursive=True),
+        }
+        for has_left, kind in ((True, "delete"), (False, "delete"), (True, "move"), (True, "delete-parent")):
+            top = f"/{has_left}-{kind}"
+            await self.put(f"{top}/f")
+            visit, finish = await self.begin(LARGE, f"{top}/f")
+            self.store.steps.hold("PutFile")
+            arrival, done = self.store.steps.arrival("PutFile"), finish()
+            await arrival
+            visit.is_closed = has_left
+            await self.advance(0.01)
+            await Visit(self.clock, partial(changes[kind], top)).done
+            self.store.steps.release("PutFile")
+            if has_left and kind != "delete-parent":
+                await self.refused(ServerBusy, done)
+                assert await self.store.get(f"{top}/f") is None
+            else:
+                await done
+                assert await self.content(f"{top}/f") == LARGE
+
     async def test_a_later_upload_counts_after_the_feed_has_lost_it(self):
         self.patch(ordering, "newest_changes", partial(newest_changes, limit=0))
         visit, finish = await self.begin(LARGE)

@@ -19,11 +19,12 @@ from callfs.errors import FileNotFound, PreconditionFailed, ServerBusy
 from callfs.fs.context import FileContext
 from callfs.fs.feed_entries import newest_changes
 from callfs.fs.write.spec import WriteSpec
-from callfs.metadata.commands import Written
+from callfs.metadata.commands import Remove, Written
 from callfs.metadata.feed import Change, ChangeKind
 from callfs.metadata.storage.stored import written_at
-from callfs.model import Inode, Preconditions
+from callfs.model import Inode, Preconditions, Principal
 from callfs.runtime import requesters
+from callfs.storage.content.publishing import CommandOutcomeUnknown
 
 _CHANGED_MEANWHILE = "the file was changed while its upload was waiting; retry to replace it"
 _ANY = ("*",)
@@ -33,21 +34,85 @@ _Apply = Callable[[Preconditions], Awaitable[Written]]
 
 
 async def apply_in_order(
-    context: FileContext, path: str, spec: WriteSpec, may_have_left: Callable[[], bool], apply: _Apply
+    context: FileContext,
+    principal: Principal,
+    path: str,
+    spec: WriteSpec,
+    may_have_left: Callable[[], bool],
+    apply: _Apply,
 ) -> Written:
     """
     Apply a write, unless its client has left and a change that began later has been committed.
 
     :raises ServerBusy: that change takes precedence.
     """
-    at = context.now()
+    at, written = context.now(), None
     if _replaces_any_version(spec) and not may_have_left():
         # The client can still leave, and write again through a process that is faster than this one.
         with suppress(PreconditionFailed):
-            return await apply(replace(spec.preconditions, if_unchanged_since=at))
-    if may_have_left() and (began_at := context.began_at()) is not None:
-        return await _apply_unless_superseded(context, path, spec, began_at, apply)
-    return await apply(spec.preconditions)
+            written = await apply(replace(spec.preconditions, if_unchanged_since=at))
+    if written is None:
+        if not may_have_left() or (began_at := context.began_at()) is None:
+            return await apply(spec.preconditions)
+        written = await _apply_unless_superseded(context, path, spec, began_at, apply)
+    if written.created and may_have_left() and _replaces_any_version(spec) and not paths.is_hidden(path):
+        await _withdraw_if_overtaken(context, principal, written.inode, at)
+    return written
+
+
+async def _withdraw_if_overtaken(context: FileContext, principal: Principal, file: Inode, sent_at: int) -> None:
+    """
+    Delete a new file whose client has left, if a later request has vacated its path ahead of its command.
+
+    No precondition can tell such a path from one that has always been vacant.
+
+    :raises CommandOutcomeUnknown: the file was deleted. Unlike other errors, this leaves its content to the trash.
+    """
+    origin = requesters.origin()
+    if origin is None or origin.is_answered or not origin.has_left:
+        return
+    began_at = origin.began_at(context.now)
+    try:
+        if not await _was_vacated_before(context, file, began_at, sent_at):
+            return
+        await context.metadata.apply(_removal_of(context, principal, file, began_at))
+    except Exception:  # the write has succeeded, and an error would make the caller delete the file's content
+        return
+    context.on_garbage_queued()
+    raise CommandOutcomeUnknown(ServerBusy(_CHANGED_MEANWHILE))
+
+
+def _removal_of(context: FileContext, principal: Principal, file: Inode, began_at: int) -> Remove:
+    at = context.now()
+    return Remove(
+        at=at,
+        began_at=began_at,
+        principal=principal,
+        path=file.path,
+        garbage_not_before_at=context.garbage_not_before(at),
+        recursive=False,
+        directory_expected=False,
+        preconditions=Preconditions(if_match=(file.etag or "",), if_unchanged_since=file.ctime),
+    )
+
+
+async def _was_vacated_before(context: FileContext, file: Inode, began_at: int, sent_at: int) -> bool:
+    """Return whether a request that began later has vacated a file's path between ``sent_at`` and its creation."""
+    precedes_creation = False
+    async with aclosing(_changes_after(context, sent_at - 1)) as changes:
+        async for change in changes:
+            if not precedes_creation:
+                precedes_creation = change.inode_id == file.id and change.kind is ChangeKind.CREATE
+            elif _vacates(change, file.path) and began_at < (change.began_at or 0) <= context.now():
+                return True
+    return False
+
+
+def _vacates(change: Change, path: str) -> bool:
+    """Return whether a change deletes or moves the file at a path. A directory can go merely for being empty."""
+    if change.is_directory or change.before is None or change.before.path != path:
+        return False
+    return change.after is None or change.after.path != path
 
 
 async def check_not_superseded(context: FileContext, path: str, spec: WriteSpec) -> None:

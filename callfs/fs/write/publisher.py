@@ -231,7 +231,7 @@ class Publisher:
     def apply(self, content: StoredContent) -> Awaitable[Written]:
         """Build the command for the current path and options, and apply it."""
         submit = partial(self._submit, content)
-        return apply_in_order(self.context, self.path, self.spec, self.may_have_left, submit)
+        return apply_in_order(self.context, self.principal, self.path, self.spec, self.may_have_left, submit)
 
     def _submit(self, content: StoredContent, conditions: Preconditions) -> Awaitable[Written]:
         context, spec, blob, headers = self.context, self.spec, content.blob, self.spec.headers
