@@ -164,13 +164,12 @@ async def avatar_url(customer: str) -> str | None:
 @app.post("/api/attachment")
 async def new_attachment(customer: Customer, name: FileName) -> dict[str, str]:
     """Return a new ID, and the URL to which the browser can PUT its file."""
-    directory = safe_join(ROOT, customer, "attachments")
-    database.trim_attachments(customer, [entry.name async for entry in files.list(directory)])
+    stored = [entry.name async for entry in files.list(safe_join(ROOT, customer, "attachments"))]
+    database.trim_attachments(customer, stored)
     # The name is recorded first, so the attachment is complete even if the browser leaves right after the upload.
     attachment = database.add_attachment(customer, name)
-    token = files.token(
-        safe_join(directory, attachment), ["create"], seconds=300, max_size=50_000_000, sub=customer
-    )
+    path = safe_join(ROOT, customer, "attachments", attachment)
+    token = files.token(path, ["create"], seconds=300, max_size=50_000_000, sub=customer)
     return {"id": attachment, "url": token.url}
 
 
