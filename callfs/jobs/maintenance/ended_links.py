@@ -1,14 +1,12 @@
 """Writes the records of :mod:`callfs.metadata.ended_links`, and deletes the old ones."""
 
 from collections.abc import Callable
-from contextlib import suppress
 
-from callfs.errors import Conflict
+from callfs.jobs.maintenance.upload_results import delete_expired
 from callfs.metadata.commands import MAX_RECORD_WRITES, PurgeLinks, WriteRecords
 from callfs.metadata.ended_links import ENDED_LINK_RETENTION_SECONDS, ENDED_LINKS, EndedLink
 from callfs.metadata.interfaces import ANY_CREATOR, IMetadataStore
 from callfs.model import Link
-from callfs.storage.context import microseconds
 
 _PAGE_SIZE = MAX_RECORD_WRITES // 2
 """Replacing a record takes two writes."""
@@ -37,9 +35,4 @@ def _end_of(link: Link) -> EndedLink:
 
 async def delete_old_ends(metadata: IMetadataStore, now: int, stopping: Callable[[], bool]) -> None:
     """Delete the records that are older than :data:`ENDED_LINK_RETENTION_SECONDS`."""
-    after, before_at = None, now - microseconds(ENDED_LINK_RETENTION_SECONDS)
-    while not stopping() and (page := await ENDED_LINKS.read_page(metadata, after=after, limit=_PAGE_SIZE)):
-        after = page[-1].name
-        if writes := tuple(each.delete() for each in page if each.value.at < before_at):
-            with suppress(Conflict):  # another node was faster
-                await metadata.apply(WriteRecords(at=now, lock=ENDED_LINKS.prefix, writes=writes))
+    await delete_expired(metadata, ENDED_LINKS, ENDED_LINK_RETENTION_SECONDS, now, stopping)

@@ -24,12 +24,13 @@ async def delete_expired_results(metadata: IMetadataStore, now: int, stopping: C
     """Delete the results and the abandoned claims that have been kept long enough."""
     for kind in (RESULTS, LINK_RESULTS, CLAIMS):
         seconds = LINK_RESULT_RETENTION_SECONDS if kind is LINK_RESULTS else RESULT_RETENTION_SECONDS
-        await _delete_expired(metadata, kind, seconds, now, stopping)
+        await delete_expired(metadata, kind, seconds, now, stopping)
 
 
-async def _delete_expired(
+async def delete_expired(
     metadata: IMetadataStore, kind: RecordKind[Any], seconds: float, now: int, stopping: Callable[[], bool]
 ) -> None:
+    """Delete the records of a kind whose field ``at`` is more than some seconds ago."""
     after, before_at = None, now - microseconds(seconds)
     while not stopping() and (page := await kind.read_page(metadata, after=after, limit=_PAGE_SIZE)):
         after = page[-1].name
