@@ -16,7 +16,7 @@ OWN_PACKAGES = ("benchmarks", "callfs", "etc", "tests")
 INSTALLED_LATER = {
     *("duckdb", "polars"),
     *("dask", "django", "libcloud", "minio", "moto", "numpy", "oidc_provider_mock", "pandas", "pyarrow"),
-    *("storages", "upath"),
+    *("marionette_driver", "storages", "upath"),
 }
 """The libraries that only ``make test-system`` installs."""
 
