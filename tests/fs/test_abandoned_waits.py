@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
-from callfs.errors import MetadataUnavailable, PreconditionFailed, ServerBusy
+from callfs.errors import MetadataUnavailable, OutcomeUnknown, PreconditionFailed, ServerBusy
 from callfs.fs.buckets.multipart import MultipartUploads
 from callfs.fs.buckets.versions import Versions
 from callfs.fs.feed_entries import newest_changes
@@ -17,9 +17,10 @@ from callfs.metadata.history.policy import HistoryPolicy
 from callfs.model import NO_PRECONDITIONS, Preconditions
 from callfs.runtime.requesters import ClientLeft, outliving
 from callfs.storage.settings import EngineSettings
-from tests.support.engine import ADMIN, ALICE, DAY_SECONDS, NODE, EngineCase, as_write, started
+from tests.support.engine import ADMIN, ALICE, DAY_SECONDS, NODE, EngineCase, as_write, settled, started
 from tests.support.handles import LARGE as STREAMED
 from tests.support.handles import HandlesCase
+from tests.support.logged import Log
 from tests.support.requesters import Visit
 
 LARGE = b"new" * 50_000
@@ -310,6 +311,58 @@ class TestWritesWithoutClient(EngineCase):
             else:
                 await done
                 assert await self.content(f"{top}/f") == LARGE
+
+    async def overtaken_write(self, **options):
+        """Return a write of /f whose command is held, and whose client has left and deleted the file."""
+        self.filesystem = self.make_filesystem(settings=EngineSettings(instance_id=NODE, has_one_writer=True))
+        await self.put("/f")
+        self.store.steps.hold("PutFile")
+        arrival = self.store.steps.arrival("PutFile")
+        visit = Visit(self.clock, partial(self.put, "/f", LARGE, **options))
+        await arrival
+        visit.is_closed = True
+        await self.advance(0.01)
+        await Visit(self.clock, partial(self.filesystem.session(ALICE).remove, "/f")).done
+        return visit.done
+
+    async def test_an_overtaken_write_does_not_succeed_if_its_file_may_have_been_deleted(self):
+        done = await self.overtaken_write()
+        self.store.steps.fail("Remove", OutcomeUnknown("the leader has changed"))
+        self.store.steps.release("PutFile")
+        await self.refused(OutcomeUnknown, done)
+        assert await self.content("/f") == LARGE
+
+    async def test_an_overtaken_write_that_cannot_be_withdrawn_is_logged(self):
+        log, done = Log(self), await self.overtaken_write()
+        self.store.steps.fail("Remove", MetadataUnavailable("down"))
+        self.store.steps.release("PutFile")
+        await done
+        assert await self.content("/f") == LARGE
+        assert [each["path"] for each in log.named("withdrawal_failed")] == ["/f"]
+
+    async def test_an_overtaken_write_does_not_delete_a_later_one(self):
+        log, done = Log(self), await self.overtaken_write()
+        self.store.steps.hold("Remove")
+        arrival = self.store.steps.arrival("Remove")
+        self.store.steps.release("PutFile")
+        await arrival
+        await self.put("/f", b"later")
+        self.store.steps.release("Remove")
+        await done
+        assert (await self.content("/f"), log.named("withdrawal_failed")) == (b"later", [])
+
+    async def test_an_overtaken_write_does_not_delete_its_acknowledged_repetition(self):
+        """The repetition has the same entity tag, and its node's clock may be behind."""
+        content_id, clock_at = "1" * 32, self.now()
+        done = await self.overtaken_write(content_id=content_id)
+        self.store.steps.hold("Remove")
+        self.store.steps.release("PutFile")
+        await settled(lambda: done.called or self.store.steps.passed["Remove"] == 2)
+        self.filesystem = self.make_filesystem(now=lambda: clock_at)
+        await self.put("/f", LARGE, content_id=content_id)
+        self.store.steps.release("Remove")
+        await done
+        assert await self.content("/f") == LARGE
 
     async def test_a_later_upload_counts_after_the_feed_has_lost_it(self):
         self.patch(ordering, "newest_changes", partial(newest_changes, limit=0))

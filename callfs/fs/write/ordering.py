@@ -13,6 +13,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing, suppress
 
 from msgspec.structs import replace
+from twisted.logger import Logger
 
 from callfs import paths
 from callfs.errors import FileNotFound, PreconditionFailed, ServerBusy
@@ -24,13 +25,15 @@ from callfs.metadata.feed import Change, ChangeKind
 from callfs.metadata.storage.stored import written_at
 from callfs.model import Inode, Preconditions, Principal
 from callfs.runtime import requesters
-from callfs.storage.content.publishing import CommandOutcomeUnknown
+from callfs.storage.content.publishing import CommandOutcomeUnknown, apply_publishing
 
 _CHANGED_MEANWHILE = "the file was changed while its upload was waiting; retry to replace it"
 _ANY = ("*",)
 _BATCH_ENTRIES = 100
 
 _Apply = Callable[[Preconditions], Awaitable[Written]]
+
+_log = Logger()
 
 
 async def apply_in_order(
@@ -55,9 +58,19 @@ async def apply_in_order(
         if not may_have_left() or (began_at := context.began_at()) is None:
             return await apply(spec.preconditions)
         written = await _apply_unless_superseded(context, path, spec, began_at, apply)
-    if written.created and may_have_left() and _replaces_any_version(spec) and not paths.is_hidden(path):
+    if written.created and may_have_left() and _may_be_withdrawn(path, spec):
         await _withdraw_if_overtaken(context, principal, written.inode, at)
     return written
+
+
+def _may_be_withdrawn(path: str, spec: WriteSpec) -> bool:
+    """
+    Return whether a write may delete the file that it has created.
+
+    A given content ID is shared with the repetitions of a copy or a resumable upload. One of them may have been
+    acknowledged, and the entity tag cannot tell them apart.
+    """
+    return spec.content_id is None and _replaces_any_version(spec) and not paths.is_hidden(path)
 
 
 async def _withdraw_if_overtaken(context: FileContext, principal: Principal, file: Inode, sent_at: int) -> None:
@@ -66,7 +79,8 @@ async def _withdraw_if_overtaken(context: FileContext, principal: Principal, fil
 
     No precondition can tell such a path from one that has always been vacant.
 
-    :raises CommandOutcomeUnknown: the file was deleted. Unlike other errors, this leaves its content to the trash.
+    :raises CommandOutcomeUnknown: the file was or may have been deleted. Unlike other errors, this leaves its
+        content to the file or the trash.
     """
     origin = requesters.origin()
     if origin is None or origin.is_answered or not origin.has_left:
@@ -75,8 +89,19 @@ async def _withdraw_if_overtaken(context: FileContext, principal: Principal, fil
     try:
         if not await _was_vacated_before(context, file, began_at, sent_at):
             return
-        await context.metadata.apply(_removal_of(context, principal, file, began_at))
-    except Exception:  # the write has succeeded, and an error would make the caller delete the file's content
+        removal = _removal_of(context, principal, file, began_at)
+        await apply_publishing(context, file.path, (), context.metadata.apply(removal))
+    except CommandOutcomeUnknown:
+        raise  # a client that has only half-closed its connection must not be told that the file is stored
+    except PreconditionFailed, FileNotFound:
+        return  # a later change has taken over the file
+    except Exception as error:  # the write has succeeded, and an error would make the caller delete its content
+        _log.warn(
+            "{path} stays, although its client has left and it may have been deleted or moved since: {reason!r}",
+            event="withdrawal_failed",
+            path=file.path,
+            reason=error,
+        )
         return
     context.on_garbage_queued()
     raise CommandOutcomeUnknown(ServerBusy(_CHANGED_MEANWHILE))
