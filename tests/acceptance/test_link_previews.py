@@ -4,6 +4,7 @@ import html
 import io
 import re
 import signal
+from urllib.parse import urljoin
 from zipfile import ZipFile
 
 import pytest
@@ -157,3 +158,16 @@ def test_embedded_requests_have_their_own_rate_limit(start_daemon, workers):
     )
     assert statuses("/public/album/a.jpg?thumbnail=320", 30)[::29] == [200, 429]
     assert statuses(f"{link}/a.jpg?embedded=true", 1) == [429]
+
+
+@pytest.mark.parametrize("below", ["/missing", "/private.jpg", "/a.jpg/", "/missing/deep/"])
+def test_a_browser_gets_a_page_for_what_is_not_public(daemon, alice, nobody, album, below):
+    call(daemon.client("carol"), "PATCH", f"/v1/grants{album}", grants={"anyone": "read"})
+    target = f"/public{album}{below}"
+    page = nobody.request("GET", target, None, HTML)
+    assert (page.status, page["Content-Type"]) == (404, "text/html; charset=utf-8")
+    assert b"does not exist or is not public" in page.body
+    style = re.search(r'rel="stylesheet" href="([^"]+)"', page.body.decode())[1]
+    assert nobody.request("GET", urljoin(target, style)).status == 200
+    refusal = nobody.request("GET", target)
+    assert (refusal.status, refusal.json()["code"]) == (404, "FILE_NOT_FOUND")

@@ -95,9 +95,9 @@ class LinkGate:
             with masked_errors():
                 return await (self._unlock if request.method == "POST" else self._open)(request, handler)
         except CallFSError as error:
-            if request.method == "HEAD" or not _is_browser(request):
+            if not wants_error_page(request):
                 raise
-            return _error_page(request, error)
+            return error_page(error, site_root(request))
 
     async def _open(self, request: Request, handler: Handler) -> Response:
         lookup = admit(request, self._filesystem, self._limits, is_embedded(request))
@@ -175,6 +175,11 @@ def wants_page(request: Request) -> bool:
     return request.method == "GET" and not force_download and (_is_browser(request) or _is_preview_bot(request))
 
 
+def wants_error_page(request: Request) -> bool:
+    """Return whether to report an error with a page instead of JSON."""
+    return request.method != "HEAD" and _is_browser(request)
+
+
 def wants_previews(request: Request) -> bool:
     """Return whether a visitor has asked for a page with previews. A bot's request for that URL does not count."""
     return parse_boolean("preview", request.query("preview")) and not _is_preview_bot(request)
@@ -239,12 +244,14 @@ _ERROR_PAGES = {
         "deleted. Ask the sender for a new link.",
     ),
     "NOT_FOUND": ("File not found", "It may have been renamed or deleted."),
+    "FILE_NOT_FOUND": ("File not found", "It does not exist or is not public. Check the address."),
     "RATE_LIMITED": ("Too many requests", "Try again in a minute."),
 }
 
 
-def _error_page(request: Request, error: CallFSError) -> Response:
+def error_page(error: CallFSError, root: str) -> Response:
+    """Return an error as a page, with its usual status and headers. ``root`` is the URL of the server's root."""
     rendered = error_response(error)
     title, advice = _ERROR_PAGES.get(error.code, ("The request could not be completed", error.message))
-    page = html_response(link_page.error_page(site_root(request), title, advice), rendered.status)
+    page = html_response(link_page.error_page(root, title, advice), rendered.status)
     return replace(page, headers={**rendered.headers, **page.headers})

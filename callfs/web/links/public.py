@@ -9,7 +9,7 @@ from klein import Klein
 from msgspec.structs import replace
 
 from callfs import paths
-from callfs.errors import FileNotFound, NotADirectory, NotAFile, PermissionDenied
+from callfs.errors import CallFSError, FileNotFound, NotADirectory, NotAFile, PermissionDenied
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.publishing import public_file, visitor_of
 from callfs.grants import ANYONE, settings_of
@@ -18,7 +18,7 @@ from callfs.permissions import may_read_entry
 from callfs.publishing import VISITOR
 from callfs.web import response_headers
 from callfs.web.links.browse import PARAMETERS, listing_response, read_batch
-from callfs.web.links.gate import html_response, ordering_of, wants_page
+from callfs.web.links.gate import error_page, html_response, ordering_of, wants_error_page, wants_page
 from callfs.web.links.guard import LinkLimits
 from callfs.web.messages import Audience, Policy, Request, Response
 from callfs.web.parameters import parse_boolean
@@ -58,6 +58,14 @@ class PublicResource:
     )
     async def read(self, request: Request) -> Response:
         """Download or list what is public, without credentials."""
+        try:
+            return await self._read(request)
+        except CallFSError as error:
+            if not wants_error_page(request):
+                raise
+            return error_page(error, self._root)
+
+    async def _read(self, request: Request) -> Response:
         try:
             chain = (await self._filesystem.session(VISITOR).access(request.path)).whole_chain
             if chain[-1].is_directory:
