@@ -151,21 +151,6 @@ groups:
           summary: "{{ $labels.instance }} has failed to replicate or repair files for over an hour"
           description: "Run callfs replication status to see the cause."
 
-      - alert: CallFSWebhookBacklog
-        expr: callfs_webhook_backlog > 0 and callfs_webhook_oldest_age_seconds > 900
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $value }} changes are waiting for webhook delivery, some for over 15 minutes"
-          description: "Run callfs webhook list to see the cause. Changes are kept for at most 7 days."
-
-      - alert: CallFSWebhookDisabled
-        expr: callfs_webhooks_disabled > 0
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $value }} webhooks were disabled by their receivers"
-          description: "Run callfs webhook list, then callfs webhook enable or callfs webhook remove."
-
       - alert: CallFSShardsDamaged
         expr: increase(callfs_shards_damaged_total[1h]) > 0
         labels: {severity: warning}

@@ -34,8 +34,6 @@ CASES = {
         "callfs_replication_failing": (ON, ON),
         "callfs_replication_oldest_age_seconds": (ON, HIGH),
     },
-    "WebhookBacklog": {"callfs_webhook_backlog": (ON, ON), "callfs_webhook_oldest_age_seconds": (ON, HIGH)},
-    "WebhookDisabled": {"callfs_webhooks_disabled": (OFF, ON)},
     "ShardsDamaged": {"callfs_shards_damaged_total": (ON, RISING)},
     "FilesLost": {"callfs_lost_files": (OFF, ON)},
     "FilesUnreadable": {"callfs_files_unreadable": (OFF, ON)},
