@@ -291,3 +291,17 @@ class TestFirmRetention:
         assert (found.history, found.held_keep) == ({}, 90 * DAY)
         assert timedelta(days=89) < found.held_until - datetime.now(UTC) <= timedelta(days=90)
         assert admin.set_policy(vault, history={"keep": 90 * DAY, "firm": True}).held_until is None
+
+
+def test_withdraw_only_takes_a_version_and_nothing_else(alice, home, files):
+    alice.stored(path := f"{home}/f", b"content")
+    alice.delete(path)
+    target = f"/v1/history{path}"
+    (item,) = alice.request("GET", target).json()["items"]
+    version = f"version={item['version']}"
+    for query in ("recursive=false", *(f"{version}&{each}" for each in ("recursive=true", "with_versions=true"))):
+        refusal = alice.request("DELETE", f"{target}?withdraw_only=true&{query}")
+        assert (refusal.status, "withdraw_only" in refusal.json()["message"]) == (400, True), query
+    assert alice.request("DELETE", f"{target}?withdraw_only=true&{version}&cursor=x").status == 400
+    assert alice.request("GET", target).json()["items"] == [item]
+    assert alice.request("DELETE", f"{target}?withdraw_only=true&{version}").json()["purged"] == 0

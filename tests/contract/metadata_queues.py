@@ -1,8 +1,11 @@
 """The contract of metadata stores: links, garbage, the sweep's condemnations, and nodes."""
 
 from callfs.errors import Conflict, FileNotFound, LinkExpired, LinkNotFound, LinkUsed, NotAFile
+from callfs.jobs.maintenance import ended_links
 from callfs.metadata.commands import Condemn, DropGarbage, ForgetCondemned, PurgeLinks, RegisterInstance
+from callfs.metadata.ended_links import ENDED_LINK_RETENTION_SECONDS, ENDED_LINKS, EndedLink
 from callfs.model import Instance, LocalPlacement, S3Placement
+from callfs.storage.context import microseconds
 from tests.contract.metadata_base import StoreTests
 from tests.support.commands import HOUR
 
@@ -84,6 +87,34 @@ class LinkContract(StoreTests):
         assert (await self.apply(purge)).count == 0
         left = [await self.store.get_link(link.token_hash) for link in links]
         assert [link is not None for link in left] == [False] * 4 + [True] * 2
+
+    async def test_the_ends_of_purged_links_are_recorded_for_a_while(self) -> None:
+        """Exactly the purged links get a record, across pages, and also if a purge is repeated."""
+
+        async def ends() -> dict[str, EndedLink]:
+            return {each.name: each.value async for each in ENDED_LINKS.read_all(self.store)}
+
+        self.patch(ended_links, "_PAGE_SIZE", 2)
+        inode = (await self.apply(self.make.create("/f"))).inode
+        links = [await self.apply(self.make.issue_link(inode, user)) for user in ("alice", "bob") * 4]
+        used = await self.use_link(links[6].token_hash)
+        expired = {link.token_hash.hex(): EndedLink(link.expires_at, False) for link in links[:3]}
+        all_ends = expired | {used.token_hash.hex(): EndedLink(used.used_at, True)}
+        for purge, expected in (
+            (PurgeLinks(at=self.make.tick(), expired_before_at=links[3].expires_at, used_before_at=0), expired),
+            (PurgeLinks(at=self.make.tick(), expired_before_at=0, used_before_at=self.make.now), all_ends),
+        ):
+            for _ in range(2):
+                await ended_links.record_ends(self.store, purge, lambda: False)
+            await self.apply(purge)
+            purged = {link.token_hash.hex() for link in links if not await self.store.get_link(link.token_hash)}
+            assert (await ends(), purged) == (expected, set(expected))
+
+        now = links[0].expires_at + microseconds(ENDED_LINK_RETENTION_SECONDS)
+        await ended_links.delete_old_ends(self.store, now, lambda: False)
+        assert await ends() == expired
+        await ended_links.delete_old_ends(self.store, now + HOUR, lambda: False)
+        assert await ends() == {}
 
 
 class GarbageContract(StoreTests):
