@@ -210,6 +210,29 @@ def test_provider(page, node, admin):
     expect(dialog(page)).to_contain_text("Key created")
 
 
+@pytest.mark.parametrize("stays", [False, True])
+def test_signing_in_again_ends_the_replaced_session(page, node, admin, stays):
+    def sign_in_as(user):
+        claims = {"preferred_username": user}
+        assert page.request.put(f"{node.settings['auth']['oidc']['issuer']}/users/{user}", data=claims).ok
+        page.locator("input[name=sub]:visible").fill(user)
+        page.keyboard.press("Enter")
+        expect(page.locator("#account")).to_have_text(user)
+
+    first, second = f"ivy{stays:d}", f"jay{stays:d}"
+    page.goto(f"{node.origin}/#account")
+    page.set_checked("#stay", stays)
+    page.click("text=Sign in with Example ID")
+    sign_in_as(first)
+    refusal = {"code": "PERMISSION_DENIED", "message": "", "needs": "provider"}
+    page.route("**/v1/keys", lambda route: route.fulfill(status=403, json=refusal), times=1)
+    for name in ("New API key", "Create", "Sign in again"):
+        button(page, name).click()
+    sign_in_as(second)
+    wait_for(page, lambda: not admin.sessions(first))
+    assert len(admin.sessions(second)) == 1
+
+
 def test_the_groups_of_the_provider(browser, page, node, admin):
     def sign_in_with(groups):
         claims = {"preferred_username": "gil", "groups": groups}

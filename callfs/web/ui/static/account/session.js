@@ -17,7 +17,7 @@ export const session = new Store(null);
 // Only pages of this origin can use the channel. Stored files are served in a sandbox, which has another origin.
 const tabs = new BroadcastChannel(`callfs ${location.pathname}`);
 
-export const isSession = () => /^cfs_s[0-9a-f]+_/.test(credential.value ?? "");
+export const isSession = (key = credential.value) => /^cfs_s[0-9a-f]+_/.test(key ?? "");
 /** Return whether the key in use allows less than its user may do. It then cannot manage credentials. */
 export const isLimited = (me) => me.level !== "manage" || me.path !== "/";
 export const staysSignedIn = () => localStorage.getItem(STORAGE_KEY) !== null;
@@ -33,8 +33,11 @@ async function open(key) {
   session.set({ me });
 }
 
+/** Use a new key in all tabs, and end the session that it replaces. Every sign-in method finishes here. */
 export async function signIn(key, stay) {
   if (!/^[ -~]*$/.test(key)) throw new Error("Invalid API key.");
+  // After a visit to the provider, the former key is only in the storage.
+  const former = new Set([credential.value, localStorage.getItem(STORAGE_KEY), sessionStorage.getItem(STORAGE_KEY)]);
   await open(key);
   const id = crypto.getRandomValues(new Uint32Array(2)).join("-");
   localStorage.removeItem(STORAGE_KEY);
@@ -42,6 +45,11 @@ export async function signIn(key, stay) {
   if (stay) localStorage.setItem(STORAGE_KEY, key);
   keepInTab(key, id);
   tabs.postMessage({ key, id });
+  for (const replaced of former) {
+    if (replaced === key || !isSession(replaced)) continue;
+    // It may have ended already. The new sign-in stands in any case.
+    await request("DELETE", urlOf("", {}, "login"), { headers: { Authorization: `Bearer ${replaced}` } }).catch(() => {});
+  }
 }
 
 function keepInTab(key, id) {
