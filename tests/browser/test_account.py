@@ -210,8 +210,8 @@ def test_provider(page, node, admin):
     expect(dialog(page)).to_contain_text("Key created")
 
 
-@pytest.mark.parametrize("stays", [False, True])
-def test_signing_in_again_ends_the_replaced_session(page, node, admin, stays):
+@pytest.mark.parametrize(("stays", "is_copying"), [(False, False), (True, False), (False, True)])
+def test_signing_in_again_ends_the_replaced_session_unless_it_copies(page, node, admin, stays, is_copying):
     def sign_in_as(user):
         claims = {"preferred_username": user}
         assert page.request.put(f"{node.settings['auth']['oidc']['issuer']}/users/{user}", data=claims).ok
@@ -219,7 +219,7 @@ def test_signing_in_again_ends_the_replaced_session(page, node, admin, stays):
         page.keyboard.press("Enter")
         expect(page.locator("#account")).to_have_text(user)
 
-    first, second = f"ivy{stays:d}", f"jay{stays:d}"
+    first, second = f"ivy{stays:d}{is_copying:d}", f"jay{stays:d}{is_copying:d}"
     page.goto(f"{node.origin}/#account")
     page.set_checked("#stay", stays)
     page.click("text=Sign in with Example ID")
@@ -228,8 +228,20 @@ def test_signing_in_again_ends_the_replaced_session(page, node, admin, stays):
     page.route("**/v1/keys", lambda route: route.fulfill(status=403, json=refusal), times=1)
     for name in ("New API key", "Create", "Sign in again"):
         button(page, name).click()
+    if is_copying:
+        running = {"items": [{"state": "running"}]}
+        (former,) = admin.sessions(first)
+        page.route(
+            "**/v1/copies",
+            lambda route: (
+                route.fulfill(json=running)
+                if former.id in route.request.headers["authorization"]
+                else route.fallback()
+            ),
+        )
     sign_in_as(second)
-    wait_for(page, lambda: not admin.sessions(first))
+    page.wait_for_load_state("networkidle")
+    wait_for(page, lambda: len(admin.sessions(first)) == is_copying)
     assert len(admin.sessions(second)) == 1
 
 

@@ -20,6 +20,7 @@ const tabs = new BroadcastChannel(`callfs ${location.pathname}`);
 export const isSession = (key = credential.value) => /^cfs_s[0-9a-f]+_/.test(key ?? "");
 /** Return whether the key in use allows less than its user may do. It then cannot manage credentials. */
 export const isLimited = (me) => me.level !== "manage" || me.path !== "/";
+const isRunning = (copy) => copy.state === "running";
 export const staysSignedIn = () => localStorage.getItem(STORAGE_KEY) !== null;
 
 /** Check a key, and get the cookie with which the browser loads images, videos and downloads. */
@@ -46,10 +47,16 @@ export async function signIn(key, stay) {
   keepInTab(key, id);
   tabs.postMessage({ key, id });
   for (const replaced of former) {
-    if (replaced === key || !isSession(replaced)) continue;
     // It may have ended already. The new sign-in stands in any case.
-    await request("DELETE", urlOf("", {}, "login"), { headers: { Authorization: `Bearer ${replaced}` } }).catch(() => {});
+    if (replaced !== key && isSession(replaced)) await endUnlessCopying(replaced).catch(() => {});
   }
+}
+
+/** End a session, unless that would stop a copy. It then expires like that of a closed tab. */
+async function endUnlessCopying(key) {
+  const headers = { Authorization: `Bearer ${key}` };
+  const { items } = await (await request("GET", urlOf("", {}, "copies"), { headers })).json();
+  if (!items.some(isRunning)) await request("DELETE", urlOf("", {}, "login"), { headers });
 }
 
 function keepInTab(key, id) {
@@ -82,7 +89,7 @@ function revoking(job) {
 export async function signOut() {
   const copies = isSession() ? await get("copies").then(({ items }) => items, () => []) : [];
   const warnings = await unfinishedWork();
-  if (copies.some(({ state }) => state === "running")) warnings.push("A copy is still running, and stops if you sign out. If you only close the tab, it continues.");
+  if (copies.some(isRunning)) warnings.push("A copy is still running, and stops if you sign out. If you only close the tab, it continues.");
   if (warnings.length && !(await confirm("Sign out?", warnings.join(" "), "Sign out"))) return;
   const problems = [];
   await revoking(async () => {
