@@ -144,6 +144,39 @@ def test_a_repeated_put_stores_one_file(alice, nobody, home):
     assert alice.names(home) == ["f", "f (2)"]
 
 
+def test_the_result_of_a_put_outlasts_a_move_but_not_a_deletion(alice, nobody, home):
+    url = f"{new_link(alice, home)}/f?upload={'a' * 16}"
+    assert finish(nobody, url).code == "FILE_NOT_FOUND"
+    nobody.request("PUT", url, b"x")
+    alice.patch(f"{home}/f", destination=f"{home}/secret")
+    assert finish(nobody, url).json()["file"] == {"name": "f", "path": "/f", "size": 1}
+    assert nobody.request("PUT", url, b"x").json()["path"] == "/f"
+    alice.delete(f"{home}/secret")
+    assert finish(nobody, url).code == nobody.request("PUT", url, b"x").code == "FILE_NOT_FOUND"
+
+
+def test_a_new_directory_is_one_use(alice, nobody, home):
+    link = new_link(alice, home, max_uses=2)
+    alice.stored(f"{home}/file", b"mine")
+    assert nobody.request("PUT", f"{link}/a/", b"x").status == 400
+    assert nobody.request("PUT", f"{link}/a/", b"", {"If-None-Match": "*"}).status == 400
+    assert nobody.request("PUT", f"{link}/file/", b"").status == 409
+    assert [nobody.request("PUT", f"{link}/{name}/", b"").json()["remaining"] for name in "aab"] == [1, 1, 0]
+    assert nobody.request("PUT", f"{link}/c/", b"").status == 410
+    assert alice.names(home) == ["a", "b", "file"]
+
+
+def test_a_throttled_repetition_stores_one_file(start_daemon):
+    node = start_daemon({"limits": {"download_rate": 1, "download_burst": 1}})
+    with closing(node.client("alice")) as alice, closing(node.client(None)) as visitor:
+        alice.made("/inbox")
+        url = f"{new_link(alice, '/inbox', max_uses=2)}/f?rename=true&upload={'a' * 16}"
+        first = visitor.request("PUT", url, b"x").json()
+        eventually(lambda: visitor.request("PUT", url, b"x").status == 429)
+        assert eventually(lambda: visitor.request("PUT", url, b"x").json().get("name")) == first["name"]
+        assert alice.names("/inbox") == ["f"]
+
+
 @pytest.mark.parametrize("size", [1, 8 << 20])
 def test_a_repeated_put_is_read_and_compared(alice, nobody, home, size):
     link, content = new_link(alice, home, max_uses=5), bytes(size)

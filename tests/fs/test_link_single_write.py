@@ -69,10 +69,15 @@ class TestSingleWrite(EngineCase):
         assert (await self.elsewhere.result()).path == "/f (2)"
         assert await self.names() == ["/inbox/f", "/inbox/f (2)"]
 
-    async def test_the_result_expires(self):
+    async def test_the_result_lasts_as_long_as_its_link(self):
+        issued = await self.filesystem.links.issue(
+            ALICE, "/inbox", 60 * DAY_SECONDS, LinkTerms(kind=LinkKind.UPLOAD)
+        )
+        found = await self.filesystem.links.find(issued.token)
+        self.here = self.elsewhere = self.filesystem.links.single_write(found, "upload")
         await self.write_with(self.here)
         assert (await self.elsewhere.result()).is_confirmed
-        await self.advance(29 * DAY_SECONDS)
+        await self.advance(60 * DAY_SECONDS)
         await delete_expired_results(self.store, self.now(), lambda: False)
         assert await LINK_RESULTS.read_page(self.store)
         await self.advance(DAY_SECONDS + 1)

@@ -4,7 +4,8 @@ Stores the file of a repeatable upload once, whichever processes receive its las
 One process at a time holds the claim to store the file. Before each command, it records the ID that the file will
 have. After a crash or a lost response, the existence of that inode therefore shows whether the command was applied.
 
-For 30 days, a repetition gets the result on any node, or 404 once the file has changed.
+Until the link expires, a repetition gets the result on any node, or 404 once the file is changed or deleted. A file
+that was only moved has still arrived. Its result keeps the first path, so the visitor learns nothing of the move.
 """
 
 import hashlib
@@ -54,7 +55,7 @@ class SingleWrite:
         """
         Return the file, if any process has stored it, and count the link's use unless that process has.
 
-        :raises callfs.errors.FileNotFound: the file has since been replaced, moved or deleted.
+        :raises callfs.errors.FileNotFound: the file has since been changed or deleted.
         """
         result = await self._stored()
         if result is not None and result.claim_id is not None:
@@ -67,8 +68,12 @@ class SingleWrite:
             with suppress(LinkNotFound):
                 await self._context.metadata.apply(command)
         if result is not None:
-            file = await self._context.metadata.get(paths.subtree_start(self._found.inode.path) + result.path[1:])
-            if file is None or file.id != result.inode_id or result.content_id not in (None, file.content_id):
+            file = await self._context.metadata.get_by_id(result.inode_id)
+            if (
+                file is None
+                or not paths.is_reachable(file.path)
+                or result.content_id not in (None, file.content_id)
+            ):
                 raise upload_not_found()
         return result
 
@@ -136,6 +141,7 @@ class SingleWrite:
             claim_id=self._claim_id,
             unresolved=unresolved,
             content_id=content_id,
+            expires_at=self._found.link.expires_at,
         )
         try:
             await self._apply(

@@ -97,6 +97,7 @@ class LinkResult(msgspec.Struct, frozen=True):
     :param claim_id: the claim on one of the link's uses, if they are limited.
     :param unresolved: the earlier attempts whose commands may still take effect, oldest first.
     :param content_id: the entity tag of the file's content, or ``None`` if it was not recorded.
+    :param expires_at: the link's expiry. The record is kept until then, because a repetition can come at any time.
     """
 
     at: int
@@ -107,12 +108,11 @@ class LinkResult(msgspec.Struct, frozen=True):
     claim_id: str | None = None
     unresolved: tuple[LinkResult, ...] = ()
     content_id: str | None = None
+    expires_at: int = 0
 
 
 LINK_RESULTS = RecordKind("job/received", LinkResult)
 """The attempts, named by a hash of the link and the upload ID."""
-LINK_RESULT_RETENTION_SECONDS = 30 * 24 * 3600
-"""As long as the page of a link remembers an unfinished upload."""
 
 
 class Claim(msgspec.Struct, frozen=True):

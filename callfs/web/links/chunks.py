@@ -41,6 +41,7 @@ from callfs.web.links.upload import (
     LinkUpload,
     LinkUploadResource,
     check_unused,
+    first_option,
     masked_conflicts,
     result_of,
     wants_rename,
@@ -116,7 +117,8 @@ class LinkChunkResource:
         summary="Upload a new file to the directory of a link in several requests",
         description="Begin with Upload-Length and no body. Send each chunk with Upload-Offset, as "
         f"{tus.CONTENT_TYPE}. A request without either header stores a complete file as PUT does, and otherwise "
-        "reports the offset. An idle upload expires within a day.",
+        "reports the offset. With the ID of a PUT, it returns that request's file. An idle upload expires "
+        "within a day.",
         errors=(400, 403, 404, 409, 410, 412, 413, 415, 423, 429, 507),
         headers=(
             Parameter("Upload-Length", "The total size in bytes.", Count),
@@ -138,6 +140,9 @@ class LinkChunkResource:
                 _refuse_options(request)
             if upload is None:
                 return LinkChunks(await self._begin(request, found), 0)
+        with masked_errors(upload_not_found()):
+            if not is_chunk and (stored := await result_of(self._whole.single_put(request, found, upload))):
+                return LinkChunks(upload, stored.size, stored)
             if (origin := tracing.current()) is not None:  # another node takes the user from it
                 tracing.enter(replace(origin, user=found.creator.user))
             as_creator = replace(request, principal=found.creator, audit=replace(request.audit))
@@ -242,9 +247,8 @@ class LinkChunkResource:
 
 def _refuse_options(request: Request) -> None:
     """Refuse the options of a write, which only the last request can honor. Every request may have a type."""
-    for option in write_options.LINK.honors:
-        if option.name.lower() != "content-type" and request.header(option.name) is not None:
-            raise BadRequest(f"send {option.name} with the last request, which stores the file")
+    if (name := first_option(request)) is not None:
+        raise BadRequest(f"send {name} with the last request, which stores the file")
 
 
 def _mark(found: FoundLink) -> str:

@@ -137,12 +137,16 @@ _MASKED_MESSAGES = {
 
 
 @contextmanager
-def masked_errors() -> Iterator[None]:
-    """Replace the error messages that can name paths and nodes. Server errors keep their code and status."""
+def masked_errors(missing: CallFSError | None = None) -> Iterator[None]:
+    """
+    Replace the error messages that can name paths and nodes. Server errors keep their code and status.
+
+    :param missing: the error to raise if something does not exist. The default says that the link does not.
+    """
     try:
         yield
     except FileNotFound, NotADirectory:
-        raise LinkNotFound("link not found") from None
+        raise missing or LinkNotFound("link not found") from None
     except ServerBusy:
         raise ServerBusy("the server is busy; try again later") from None
     except CallFSError as error:

@@ -26,12 +26,14 @@ from callfs.errors import (
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.links.single_write import SingleWrite
 from callfs.fs.types import FoundLink
+from callfs.fs.uploads.errors import upload_not_found
 from callfs.fs.write.spec import Source, WriteSpec
 from callfs.model import UNLIMITED_USES, LinkKind
 from callfs.runtime.quantities import size_text
 from callfs.runtime.unwinding import MustWait, repeat_after_wait
 from callfs.telemetry.metrics import Metrics
 from callfs.web import write_options
+from callfs.web.bodies import has_empty_body
 from callfs.web.links.gate import TOKEN_AND_PATH, admit, link_cookie
 from callfs.web.links.guard import LinkLimits, masked_errors
 from callfs.web.messages import Request
@@ -41,10 +43,11 @@ from callfs.web.routing import Access, Operation, route
 from callfs.web.schemas import BYTES
 
 RENAME = Parameter("rename", "true: if the name is taken, add a number to the new file's name.", bool)
+_NAME_REQUIRED = "append a slash and the file name to the link's URL"
 _MIN_ID_LENGTH = 16
 _ONCE = Parameter(
     "upload",
-    f"A random ID for this file, of at least {_MIN_ID_LENGTH} characters. For 30 days, a repetition returns the "
+    f"A random ID for this file, of at least {_MIN_ID_LENGTH} characters. A repetition returns the "
     "first result and stores nothing. Other content gets 409.",
 )
 
@@ -55,7 +58,8 @@ class LinkUpload(Struct):
 
     :param name: the file's name, which rename can change.
     :param path: the file's path, in which / is the link's directory.
-    :param remaining: for a PUT with the parameter upload: the number of further files, if that is limited.
+    :param remaining: for a directory, or a PUT with the parameter upload: the number of further files, if that is
+        limited.
     """
 
     name: str
@@ -100,7 +104,8 @@ class LinkUploadResource:
         "uploadByLink",
         "links",
         summary="Upload a new file to the directory of a link",
-        description="The file belongs to the link's creator. Existing files are never replaced.",
+        description="The file belongs to the link's creator. Existing files are never replaced. A path that "
+        "ends with a slash, without a body, creates a directory. That is one use, unless the directory exists.",
         errors=(400, 403, 404, 409, 410, 412, 413, 415, 423, 429, 507),
         headers=write_options.LINK.honors,
         captures=TOKEN_AND_PATH,
@@ -110,21 +115,47 @@ class LinkUploadResource:
         """Store a new file under this name in the link's directory."""
         with masked_errors():
             found = await self.admit(request)
+            if request.directory_expected:
+                return await self._with_remaining(request, found, await self._create_directory(request, found))
             source = write_options.source_of(request, self._max_upload_bytes)
             if (upload := request.query("upload")) is None:
                 return await self.publish(request, found, source)
+        with masked_errors(upload_not_found()):
             stored = await self._store_once(request, found, source, upload)
-            if found.link.terms.max_uses == UNLIMITED_USES:
-                return stored
-            return replace(stored, remaining=await self._remaining(request))
+            return await self._with_remaining(request, found, stored)
+
+    async def _create_directory(self, request: Request, found: FoundLink) -> LinkUpload:
+        """Create a directory. It counts as a use, so that a limited link cannot add any number of entries."""
+        if request.path == paths.ROOT or not await has_empty_body(request):
+            raise BadRequest(_NAME_REQUIRED)
+        if (name := first_option(request)) is not None:
+            raise BadRequest(f"{name} does not apply to a directory")
+        check_unused(found)
+        spec, path = self.target_of(request, found)
+        use = await self._links.begin_use(found)
+        is_used = False
+        try:
+            with masked_conflicts():
+                written = await self._filesystem.session(found.creator).create_directory(path, spec.preconditions)
+            is_used = written.created
+            if use is not None and not is_used:
+                await use.give_back()  # before the remaining uses are reported
+        finally:
+            if use is not None:
+                use.end(completed=is_used)
+        return LinkUpload(paths.name(request.path), request.path, 0)
+
+    def single_put(self, request: Request, found: FoundLink, upload: str) -> SingleWrite:
+        """Return the write of a PUT that names its upload."""
+        # The path is a part of the ID, so that a reused ID cannot pass for another file.
+        return self._links.single_write(found, f"{upload}\0{request.path}")
 
     async def _store_once(self, request: Request, found: FoundLink, source: Source, upload: str) -> LinkUpload:
         """Store the file, or return the result of an earlier request with the same ID and content."""
         if len(upload) < _MIN_ID_LENGTH:
             raise BadRequest(f"upload must be a random ID of at least {_MIN_ID_LENGTH} characters")
         spec, _ = self.target_of(request, found)
-        # The path is a part of the ID, so that a reused ID cannot pass for another file.
-        single = self._links.single_write(found, f"{upload}\0{request.path}")
+        single = self.single_put(request, found, upload)
         try:
             if (stored := await result_of(single)) is None:
                 check_unused(found)
@@ -142,6 +173,11 @@ class LinkUploadResource:
         if not is_declared or not await single.has_stored(size, digests["sha256"]):
             raise FileAlreadyExists("this upload ID has stored other content; use a new ID for each file")
         return stored
+
+    async def _with_remaining(self, request: Request, found: FoundLink, stored: LinkUpload) -> LinkUpload:
+        if found.link.terms.max_uses == UNLIMITED_USES:
+            return stored
+        return replace(stored, remaining=await self._remaining(request))
 
     async def _remaining(self, request: Request) -> int | UnsetType:
         """Return the number of uses that are neither counted nor claimed. A use is counted after its response."""
@@ -169,8 +205,8 @@ class LinkUploadResource:
             raise PermissionDenied(
                 "this link requires a password: POST it to the link's URL first, then send the returned cookie"
             )
-        if request.directory_expected:
-            raise BadRequest("append a slash and the file name to the link's URL")
+        if request.directory_expected and request.method != "PUT":
+            raise BadRequest(_NAME_REQUIRED)
         return found
 
     def target_of(self, request: Request, found: FoundLink) -> tuple[WriteSpec, str]:
@@ -228,6 +264,12 @@ class LinkUploadResource:
         self._metrics.link_consumed("success")
         name = paths.name(inode.path)
         return LinkUpload(name, paths.join(paths.parent(request.path), name), inode.size)
+
+
+def first_option(request: Request) -> str | None:
+    """Return the name of a write option that a request has, apart from the content type."""
+    names = (each.name for each in write_options.LINK.honors if each.name.lower() != "content-type")
+    return next((name for name in names if request.header(name) is not None), None)
 
 
 def check_unused(found: FoundLink) -> None:
