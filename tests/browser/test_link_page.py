@@ -58,7 +58,7 @@ def test_a_large_upload_is_sent_in_chunks_and_survives_a_timeout(blank, admin):
     )
 
 
-def test_the_empty_folders_of_a_dropped_tree_are_named(blank, admin, tmp_path):
+def test_the_empty_folders_of_a_dropped_tree_arrive(blank, admin, tmp_path):
     for name in ("empty", "full", "hollow/inner"):
         (tmp_path / "tree" / name).mkdir(parents=True)
     (tmp_path / "tree/full/f").write_text("x")
@@ -72,11 +72,10 @@ def test_the_empty_folders_of_a_dropped_tree_are_named(blank, admin, tmp_path):
             session.send("Input.dispatchDragEvent", {"type": kind, "x": 50, "y": 50, "data": data})
 
     drop(tmp_path / "tree/empty")
-    blank.wait_for_selector("text=0 files sent. 1 empty folder left out")
+    blank.wait_for_selector("text=0 files and 1 empty folder sent.")
     drop(tmp_path / "tree")
-    blank.wait_for_selector("text=1 file sent. 2 empty folders left out")
-    left_out = blank.locator("#sent li", has_text="left out").locator("span:first-child").all_inner_texts()
-    assert sorted(left_out) == ["tree/empty/", "tree/hollow/inner/"]
+    blank.wait_for_selector("text=1 file and 2 empty folders sent.")
+    assert all(admin.stat(f"/inbox/{name}").is_directory for name in ("empty", "tree/empty", "tree/hollow/inner"))
     assert admin.read("/inbox/tree/full/f") == b"x"
 
 

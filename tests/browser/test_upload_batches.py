@@ -300,6 +300,111 @@ def test_a_link_says_how_many_files_remain(page, daemon, admin, home):
     expect(page.locator("main")).to_contain_text("0 files received, 5 more allowed")
 
 
+def interrupt_link(page, url, card):
+    """Send four files of the card through a link, and reload the page."""
+    page.goto(url)
+    page.set_input_files("#folder", card)
+    advance(page, 4)
+    wait_for(page, lambda: page.evaluate(_SAVED) == 4)
+    page.reload()
+
+
+def test_a_used_link_names_the_missing_files(gated, admin, home, card):
+    gated.goto(admin.share(home, upload=True, max_uses=4).url)
+    gated.set_input_files("#folder", card)
+    advance(gated, 4, lose=4)
+    wait_for(gated, lambda: gated.request.head(gated.url).status == 410)
+    gated.reload()
+    expect(gated.locator("main")).to_contain_text(re.compile("has been used.*10 may be missing", re.DOTALL))
+    assert_accessible(gated)
+    allow(gated)
+    gated.set_input_files("#folder", card)
+    expect(gated.locator("#state")).to_have_text("4 files sent. 6 failed.")
+    missing = gated.locator("#sent .failed span:first-child").all_inner_texts()
+    assert sorted([*missing, *tree(admin, home)]) == [f"card/{name}" for name in sorted(contents(card))]
+
+
+def test_a_revoked_link_names_the_missing_files(gated, alice, admin, home, card):
+    interrupt_link(gated, admin.share(home, upload=True).url, card)
+    (link,) = alice.request("GET", f"/v1/links?path={home}").json()["links"]
+    alice.request("DELETE", f"/v1/links/{link['id']}")
+    gated.reload()
+    expect(gated.locator("#state")).to_contain_text(re.compile("4 files sent. 6 may be missing.*a new link"))
+    expect(gated.locator("#sent .failed")).to_have_count(6)
+    expect(gated.get_by_text("Choose")).to_be_hidden()
+
+
+def test_a_link_sends_deleted_files_again_but_not_moved_ones(gated, alice, admin, home, card):
+    interrupt_link(gated, admin.share(home, upload=True).url, card)
+    deleted, moved, *_ = tree(admin, home)
+    admin.remove(f"{home}/{deleted}")
+    alice.patch(f"{home}/{moved}", destination=f"{home}/best.jpg")
+    allow(gated)
+    gated.set_input_files("#folder", card)
+    expect(gated.locator("#state")).to_have_text("10 files sent.")
+    assert sorted(tree(admin, home).values()) == sorted(contents(card).values())
+    assert gated.evaluate("gate.bytes") == 7000
+
+
+def test_a_link_begins_again_if_its_chunks_have_expired(gated, carol, admin, home, card):
+    set_constant(gated, "uploads/link-target.js", "CHUNK_BYTES", 400)
+    gated.goto(admin.share(home, upload=True).url)
+    gated.set_input_files("#files", card / "DCIM/001.jpg")
+    with gated.expect_response(re.compile("001.jpg")) as begun:
+        advance(gated, 2)
+    url = f"/v1/uploads/{begun.value.json()['upload']}"
+    gated.reload()
+    assert carol.request("DELETE", url, headers={"Tus-Resumable": "1.0.0"}).status == 204
+    allow(gated)
+    gated.set_input_files("#files", card / "DCIM/001.jpg")
+    expect(gated.locator("#state")).to_have_text("1 file sent.")
+    assert tree(admin, home) == {"001.jpg": (card / "DCIM/001.jpg").read_bytes()}
+
+
+def test_a_link_gives_its_uses_to_files_before_empty_folders(gated, admin, home, card):
+    (card / "A").mkdir()
+    gated.goto(admin.share(home, upload=True, max_uses=10).url)
+    allow(gated)
+    drop(gated, card)
+    expect(gated.locator("#state")).to_have_text("10 files sent. 1 failed.")
+    assert tree(admin, f"{home}/card") == contents(card)
+
+
+@pytest.mark.parametrize("agrees", [False, True])
+def test_resume_on_a_link_asks_before_it_sends_other_versions(blank, admin, home, card, agrees):
+    questions = []
+
+    def answer(question):
+        if question.type == "confirm":
+            questions.append(question.message)
+        (question.accept if agrees or question.type != "confirm" else question.dismiss)()
+
+    upload_faults.install(blank, on_dialog=answer)
+    blank.goto(admin.share(home, upload=True).url)
+    drop(blank, card)
+    wait_until_held(blank)
+    blank.reload()
+    (card / "DCIM/001.jpg").write_bytes(b"edited")
+    allow(blank)
+    button(blank, "Resume").click()
+    wait_for(blank, lambda: questions)
+    assert "other versions of 1 missing file, such as card/DCIM/001.jpg" in questions[0]
+    expect(blank.locator("#state")).to_contain_text("10 files sent." if agrees else "10 may be missing")
+    assert tree(admin, home) == {f"card/{name}": data for name, data in contents(card).items() if agrees}
+
+
+def test_a_folder_is_not_created_again_if_no_file_was_recorded(gated, alice, admin, home, card):
+    gated.set_input_files("#pick-folder", card)
+    advance(gated, 3, lose=3)
+    gated.reload()
+    alice.patch(f"{home}/card", destination=f"{home}/trip")
+    allow(gated)
+    choose_again(gated, card)
+    button(gated, "Continue there").click()
+    finish(gated)
+    assert (alice.names(home), tree(admin, f"{home}/trip")) == (["trip"], contents(card))
+
+
 @pytest.fixture
 def other_card(tmp_path):
     """A card with the same names and sizes."""

@@ -1,8 +1,9 @@
 """Holds back a page's uploads, and loses their responses. Playwright's routes cannot pass on a file's content."""
 
+from collections.abc import Callable
 from pathlib import Path
 
-from playwright.sync_api import Page
+from playwright.sync_api import Dialog, Page
 
 from tests.support.browser import wait_for
 
@@ -37,14 +38,15 @@ _PLAIN_HTTP = "delete Navigator.prototype.locks; delete Crypto.prototype.subtle;
 ALL = 1 << 30
 
 
-def install(page: Page, is_plain_http: bool = False) -> None:
+def install(page: Page, is_plain_http: bool = False, on_dialog: Callable[[Dialog], None] = Dialog.accept) -> None:
     """
     Hold the uploads of every page that a profile loads from now on, and accept its questions before a reload.
 
     :param is_plain_http: also remove the features that a browser offers only with HTTPS.
+    :param on_dialog: answers the browser's questions instead.
     """
     page.context.add_init_script(_PLAIN_HTTP * is_plain_http + _SCRIPT)
-    page.context.on("dialog", lambda dialog: dialog.accept())
+    page.context.on("dialog", lambda dialog: on_dialog(dialog))
 
 
 def allow(page: Page, count: int = ALL, lose: int = 0) -> None:

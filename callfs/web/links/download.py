@@ -132,7 +132,7 @@ def _upload_link_response(request: Request, found: FoundLink) -> Response:
         name = paths.name(found.inode.path) or "CallFS"
         terms = found.link.terms
         remaining = None if terms.max_uses == UNLIMITED_USES else terms.max_uses - terms.uses
-        return html_response(link_page.upload_page(name, request.captured["token"], remaining))
+        return html_response(link_page.upload_page(name, remaining))
     if request.method == "GET":
         raise BadRequest("this is an upload link: PUT each file to this URL followed by a slash and the file name")
     return Response(status=200 if request.method == "HEAD" else 204, headers=NO_STORE)

@@ -253,5 +253,8 @@ def error_page(error: CallFSError, root: str) -> Response:
     """Return an error as a page, with its usual status and headers. ``root`` is the URL of the server's root."""
     rendered = error_response(error)
     title, advice = _ERROR_PAGES.get(error.code, ("The request could not be completed", error.message))
-    page = html_response(link_page.error_page(root, title, advice), rendered.status)
+    # The page is the same for every kind of link. Only the browser knows whether it has an unfinished upload.
+    has_ended = type(error) in FAILURE_STATUS and root == "../"
+    more = link_page.unfinished_upload(isinstance(error, LinkUsed)) if has_ended else ""
+    page = html_response(link_page.error_page(root, title, advice, more), rendered.status)
     return replace(page, headers={**rendered.headers, **page.headers})

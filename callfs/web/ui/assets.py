@@ -18,6 +18,7 @@ from pathlib import Path
 from callfs.runtime import pinned_files
 
 INDEX_FILE = "index.html"
+ENDED_LINK_SCRIPT = "uploads/ended-link.js"
 NAMES_STYLE = "common/short-names.css"
 _ENTRY_MODULE = "app.js"
 _CONTENT_TYPES = {
@@ -62,8 +63,10 @@ def page_files() -> dict[str, PageFile]:
 def link_files() -> dict[str, PageFile]:
     """Return the assets of the link page: its own files, and those that it shares with the web UI."""
     own, static = _read("link"), _read("static")
-    imported = [name for module in own for name in imported_modules(module, {**static, **own})]
-    shared = ("icon.svg", NAMES_STYLE, *imported)
+    imported = [
+        name for module in (*own, ENDED_LINK_SCRIPT) for name in imported_modules(module, {**static, **own})
+    ]
+    shared = ("icon.svg", NAMES_STYLE, ENDED_LINK_SCRIPT, *imported)
     return {**own, **{name: static[name] for name in shared if name in static}}
 
 

@@ -7,7 +7,7 @@ The parameter ``root`` is the URL of the server's root, relative to the page.
 
 from html import escape
 
-from callfs.web.ui.assets import NAMES_STYLE, asset_url, script_tags
+from callfs.web.ui.assets import ENDED_LINK_SCRIPT, NAMES_STYLE, asset_url, script_tags
 
 STYLE, SCRIPT, ICON = "link.css", "link.js", "icon.svg"
 
@@ -23,11 +23,10 @@ def size_text(size: int) -> str:
     return f"{value:.{digits}f}".removesuffix(".0") + f" {_UNITS[power]}"
 
 
-def upload_page(name: str, token: str, remaining: int | None) -> bytes:
+def upload_page(name: str, remaining: int | None) -> bytes:
     """
     Render the page of a link for uploading to a folder.
 
-    :param token: the last segment of the page's URL, to which file names are appended.
     :param remaining: the number of files that the link still accepts, if that is limited.
     """
     return render_page(
@@ -35,17 +34,31 @@ def upload_page(name: str, token: str, remaining: int | None) -> bytes:
         f"Send files to {name}",
         f"""<h1>Send files to <bdi>{escape(name)}</bdi></h1>
 <noscript><p>This page needs JavaScript.</p></noscript>
-<form id="upload" data-token="{escape(token)}" data-remaining="{"" if remaining is None else remaining}">
+{_upload_form(f'data-remaining="{"" if remaining is None else remaining}"', "or drop them here.")}
+{script_tags("../", SCRIPT)}""",
+    )
+
+
+def unfinished_upload(is_used: bool) -> str:
+    """
+    Render the part of an ended link's page that names the missing files, if the browser remembers an upload.
+
+    :param is_used: whether the link is only used up, and so can still confirm the files that it has received.
+    """
+    form = _upload_form('data-remaining="0" data-ended' + " hidden" * (not is_used), "")
+    return f'<template id="unfinished">{form}</template>\n{script_tags("../", ENDED_LINK_SCRIPT)}'
+
+
+def _upload_form(attributes: str, invitation: str) -> str:
+    return f"""<form id="upload" {attributes}>
 <label class="main" for="files">Choose files</label>
 <input id="files" type="file" multiple>
 <input id="folder" type="file" webkitdirectory hidden>
 </form>
-<p class="quiet" id="state" role="status">or drop them here.</p>
+<p class="quiet" id="state" role="status">{invitation}</p>
 <p class="quiet" id="remaining"></p>
 <p class="actions" id="actions"></p>
-<ul id="sent"></ul>
-{script_tags("../", SCRIPT)}""",
-    )
+<ul id="sent" tabindex="0" aria-label="Files"></ul>"""
 
 
 def password_page(root: str, problem: str = "") -> bytes:
@@ -68,9 +81,9 @@ def password_page(root: str, problem: str = "") -> bytes:
     )
 
 
-def error_page(root: str, problem: str, advice: str) -> bytes:
-    """Render the error page of a link that cannot be used."""
-    return render_page(root, problem, f'<h1>{escape(problem)}</h1>\n<p class="quiet">{escape(advice)}</p>')
+def error_page(root: str, problem: str, advice: str, more: str = "") -> bytes:
+    """Render the error page of a link that cannot be used. ``more`` is HTML that follows the advice."""
+    return render_page(root, problem, f'<h1>{escape(problem)}</h1>\n<p class="quiet">{escape(advice)}</p>{more}')
 
 
 def render_page(root: str, title: str, content: str, layout: str = "", header: str = "") -> bytes:

@@ -1,8 +1,7 @@
 // The page of an upload link. It shows the same queue as the web UI, and remembers an unfinished batch for this link.
 
 import { countText, numberText } from "./common/format.js";
-import { sha256 } from "./uploads/digests.js";
-import { LinkTarget } from "./uploads/link-target.js";
+import { LinkTarget, ownerOf } from "./uploads/link-target.js";
 import { dropped, picked } from "./uploads/sources.js";
 import { Uploads } from "./uploads/uploads.js";
 
@@ -12,7 +11,9 @@ const RENDER_DELAY_MS = 100;
 const MAX_SHOWN_REMAINING = 1000;
 
 const byId = (id) => document.getElementById(id);
-const { token, remaining } = byId("upload").dataset;
+const token = location.pathname.split("/").at(-1);
+const { remaining, ended } = byId("upload").dataset;
+const canChoose = !byId("upload").hidden;
 const target = new LinkTarget(token, remaining ? Number(remaining) : Infinity);
 const uploads = new Uploads(target, update, (text) => confirm(text));
 const { queue } = uploads;
@@ -31,26 +32,36 @@ function update() {
 const element = (name, properties) => Object.assign(document.createElement(name), properties);
 const allBatches = () => [...uploads.batches, ...uploads.interrupted];
 
+function sentText() {
+  const folders = allBatches().flatMap((batch) => batch.inState("stored")).filter(({ isFolder }) => isFolder).length;
+  const files = countText(uploads.totals.stored - folders, "file");
+  return folders ? `${files} and ${countText(folders, "empty folder")} sent.` : `${files} sent.`;
+}
+
+function adviceText() {
+  if (ended === undefined) return "Choose the same files or folder again to continue. Nothing is sent twice.";
+  return canChoose ? "Choose the same files or folder again to check which have arrived." : "Send them through a new link.";
+}
+
 function stateText() {
-  const { files, stored, failed, skipped, missing } = uploads.totals;
+  const { files, stored, failed, missing } = uploads.totals;
   if (uploads.busy) {
     const progress = `${numberText(stored)} of ${numberText(files)} done.`;
     if (queue.isServerBusy) return `${queue.paused ? "Paused" : "Waiting"}, because the server is busy. ${progress}`;
     return `${queue.offline ? "Waiting for the connection…" : "Sending…"} ${progress}`;
   }
   if (!files) return invitation;
-  const parts = [`${countText(stored, "file")} sent.`];
+  const parts = [sentText()];
   if (failed) parts.push(`${numberText(failed)} failed.`);
-  if (skipped) parts.push(`${countText(skipped, "empty folder")} left out, because a link accepts only files.`);
   if (missing > failed) parts.push(`${numberText(missing - failed)} may be missing, because the upload was interrupted.`);
-  if (allBatches().some((batch) => batch.withoutFile().length)) parts.push("Choose the same files or folder again to continue. Nothing is sent twice.");
+  if (allBatches().some((batch) => batch.withoutFile().length)) parts.push(adviceText());
   return parts.join(" ");
 }
 
 function rowOf(item) {
   const isRunning = queue.running.has(item) && item.state === "waiting";
-  const waiting = isRunning ? `${Math.floor((100 * (item.sent ?? 0)) / (item.size || 1))} %` : item.file ? "waiting" : "missing";
-  const result = { waiting, stored: "sent", skipped: "left out", failed: item.problem }[item.state];
+  const waiting = isRunning ? `${Math.floor((100 * (item.sent ?? 0)) / (item.size || 1))} %` : item.file || (item.isFolder && uploads.busy) ? "waiting" : "missing";
+  const result = { waiting, stored: "sent", failed: item.problem }[item.state];
   const row = element("li", { className: item.state === "failed" || result === "missing" ? "failed" : "" });
   row.append(element("span", { textContent: item.isFolder ? `${item.source}/` : item.source }), element("span", { textContent: result }));
   if (isRunning) row.append(element("progress", { max: item.size || 1, value: item.sent ?? 0 }));
@@ -65,9 +76,9 @@ function discard() {
 /** Return the label and the job of each button. */
 function actions() {
   const { files, missing } = uploads.totals;
-  const lacking = uploads.busy ? [] : allBatches().filter((batch) => batch.withoutFile().length);
-  const reopenable = uploads.interrupted.filter((batch) => batch.header.handles?.length);
-  const canRetry = !uploads.busy && uploads.batches.some((batch) => batch.inState("failed").some(({ file }) => file));
+  const lacking = uploads.busy || !canChoose ? [] : allBatches().filter((batch) => batch.withoutFile().length);
+  const reopenable = uploads.interrupted.filter((batch) => canChoose && (batch.header.handles?.length || !batch.withoutFile().length));
+  const canRetry = !uploads.busy && uploads.batches.some((batch) => batch.inState("failed").some(({ file, isFolder }) => file || isFolder));
   return [
     queue.busy && queue.paused && ["Resume", () => queue.resume()],
     !uploads.busy && reopenable.length > 0 && ["Resume", () => reopenable.forEach((batch) => uploads.resume(batch).catch(report))],
@@ -83,7 +94,7 @@ function render() {
   if (byId("state").textContent !== text) byId("state").textContent = text;
   const accepted = target.remaining ? countText(target.remaining, "more file") : "no more files";
   byId("remaining").textContent = target.remaining <= MAX_SHOWN_REMAINING ? `This link accepts ${accepted}.` : "";
-  const items = ["failed", "waiting", "skipped", "stored"].flatMap((state) => allBatches().flatMap((batch) => batch.inState(state).slice(0, maxRows)));
+  const items = ["failed", "waiting", "stored"].flatMap((state) => allBatches().flatMap((batch) => batch.inState(state).slice(0, maxRows)));
   byId("sent").replaceChildren(...items.slice(0, maxRows).map(rowOf));
   const buttons = actions().map(([textContent, onclick]) => element("button", { className: "other", textContent, onclick }));
   // A button that is replaced loses the focus, and a click that has begun.
@@ -95,8 +106,7 @@ function report(error) {
   update();
 }
 
-// The browser stores no token.
-const ready = sha256(new Blob([token])).then((digest) => void uploads.setOwner(`link ${digest}`));
+const ready = ownerOf(token).then((owner) => void uploads.setOwner(owner));
 
 function add(choice) {
   problem = "";

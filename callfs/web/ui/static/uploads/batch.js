@@ -41,6 +41,7 @@ import { matchesSums, SourceChanged } from "./digests.js";
  * @property {FileSystemHandle[]} [handles]
  * @property {boolean} [omitsEmptyFolders]
  * @property {string} [cursor] The position of the change feed before the first file was sent.
+ * @property {string[]} [folders] The value of `Batch.folders` when the batch was saved.
  * @property {string[]} [privateFolders] The folders above the items that were found to be private.
  */
 
@@ -75,6 +76,7 @@ export class Batch {
    */
   constructor(header, records = []) {
     this.header = header;
+    this.folders = new Set(header.folders);
     for (const record of records) this.#insert(record);
   }
 
@@ -176,7 +178,7 @@ export class Batch {
     if (handles?.length) this.header.handles = handles;
     this.header.omitsEmptyFolders = omitsEmptyFolders;
     this.isVerified = false;
-    const sorted = entries.toSorted((first, second) => (first.source < second.source ? -1 : 1));
+    const sorted = entries.toSorted((first, second) => Number(!first.file) - Number(!second.file) || (first.source < second.source ? -1 : 1));
     const included = sorted.map((entry) => this.#includeEntry(entry));
     const chosen = new Set(included);
     const roots = new Set(entries.map(({ source }) => rootOf(source)));

@@ -19,9 +19,15 @@ const LINK_PROBLEMS = {
 };
 
 /** @type {(error: any) => boolean} */
-const isUploadUnknown = ({ status, code }) => status === 404 && !(code in LINK_PROBLEMS);
+const isUploadUnknown = ({ code }) => code === "FILE_NOT_FOUND";
 /** @type {(item: Item) => object} */
 const typeOf = ({ file }) => (file?.type ? { "Content-Type": file.type } : {});
+
+/**
+ * Return the name under which the browser remembers a link's batches. It stores no token.
+ * @param {string} token
+ */
+export const ownerOf = async (token) => `link ${await sha256(new Blob([token]))}`;
 
 export class LinkTarget {
   /**
@@ -36,21 +42,45 @@ export class LinkTarget {
   /** The server lets an unfinished upload expire. */
   discard() {}
 
-  /** @type {(item: Item, attempt: Attempt) => Promise<"stored" | "skipped">} */
+  /** @type {(item: Item, attempt: Attempt) => Promise<"stored">} */
   async send(item, attempt) {
-    if (!item.file) return "skipped";
-    // A link shows no files, and the server has confirmed this content earlier in the batch.
-    if (item.wasStored) return "stored";
-    const url = `${this.token}/${encodePath(item.source)}?rename=true`;
+    const path = `${this.token}/${encodePath(item.source)}`;
+    const url = `${path}?rename=true`;
+    const sendFile = item.size > CHUNK_BYTES ? sendLarge : sendWhole;
     try {
-      const result = await (item.size > CHUNK_BYTES ? sendLarge : sendWhole)(item, item.file, url, attempt);
+      if (item.wasStored && item.file && (await isStillStored(item, url, attempt))) return "stored";
+      const result = await (item.file ? sendFile(item, item.file, url, attempt) : transmit("PUT", `${path}/`, {}, attempt.signal));
       this.remaining = Math.min(this.remaining, result?.remaining ?? Math.max(this.remaining - 1, 0));
     } catch (/** @type {any} */ error) {
       if (error.code === "LINK_USED") this.remaining = 0;
+      // A link that has ended or is locked says nothing about a file, so its earlier confirmation stands.
+      if (item.wasStored && (error.code in LINK_PROBLEMS || error.code === "PERMISSION_DENIED")) return "stored";
       throw error;
     }
     return "stored";
   }
+}
+
+/**
+ * Return the ID of an upload in one request. It is the same after a reload, and another one for other content.
+ * @param {Item} item
+ */
+const idOf = (item) => sha256(new Blob([JSON.stringify([item.batch.header.id, item.source, item.sums, item.number])]));
+
+/**
+ * Ask whether a file that the server has confirmed earlier is still there. If not, prepare to send it as a new one.
+ * @type {(item: Item, url: string, attempt: Attempt) => Promise<boolean>}
+ */
+async function isStillStored(item, url, attempt) {
+  try {
+    await transmit("PATCH", `${url}&upload=${encodeURIComponent(item.upload ?? (await idOf(item)))}`, {}, attempt.signal);
+    return true;
+  } catch (error) {
+    if (!isUploadUnknown(error)) throw error;
+  }
+  item.batch.update(item, { wasStored: false, upload: undefined, sums: [], number: (item.number ?? 0) + 1 });
+  await attempt.save();
+  return false;
 }
 
 /** @typedef {(item: Item, file: File, url: string, attempt: Attempt) => Promise<{remaining?: number} | undefined>} Sender */
@@ -59,12 +89,11 @@ export class LinkTarget {
 async function sendWhole(item, file, url, attempt) {
   await attempt.noteSums(file.size);
   for (;;) {
-    // The ID is the same after a reload, and another one for other content.
-    const id = await sha256(new Blob([JSON.stringify([item.batch.header.id, item.source, item.sums, item.number])]));
+    const id = await idOf(item);
     try {
       return await transmit("PUT", `${url}&upload=${encodeURIComponent(id)}`, typeOf(item), attempt.signal, file, (bytes) => { item.sent = bytes; });
     } catch (/** @type {any} */ error) {
-      if (!isUploadUnknown(error) || !error.code || item.tried) throw error;
+      if (!isUploadUnknown(error) || item.tried) throw error;
       // The file had arrived, but is gone.
       item.number = (item.number ?? 0) + 1;
       item.tried = true;

@@ -5,7 +5,6 @@
 
 import { Batch, recordOf } from "./batch.js";
 
-// The server keeps the results of a link's uploads equally long.
 const MAX_AGE_MS = 30 * 24 * 3600_000;
 // Items are stored in pages, so that a large batch takes few writes.
 const PAGE_ITEMS = 200;
@@ -62,7 +61,7 @@ export async function save(batch) {
   const items = [...batch.items.values()];
   try {
     await transact("readwrite", (batches, pages) => {
-      batches.put({ ...header, savedAt: Date.now() });
+      batches.put({ ...header, folders: [...batch.folders], savedAt: Date.now() });
       for (let start = 0; start < items.length; start += PAGE_ITEMS) {
         const page = items.slice(start, start + PAGE_ITEMS);
         if (page.some((item) => dirty.has(item))) pages.put(page.map(recordOf), [header.id, start]);

@@ -161,6 +161,8 @@ export class Queue {
 
   /** @param {Item} item */
   #hasRoomFor(item) {
+    // Empty folders come last, so that they take none of a link's uses from files.
+    if (item.isFolder && [...this.running].some(({ isFolder }) => !isFolder)) return false;
     return this.running.size < maxInFlight() && (!isLarge(item) || [...this.running].filter(isLarge).length < MAX_LARGE);
   }
 

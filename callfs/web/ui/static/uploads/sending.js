@@ -36,7 +36,7 @@ export async function send(item, attempt) {
   if (batch.gone && isWithin(item.path, batch.gone.folder)) throw folderGone(item);
   try {
     if (!item.isFolder) return await sendFile(item, attempt);
-    await createFolder(item.path, await conditionsOf(item));
+    await createFolder(item.path, await conditionsOf(item, attempt));
     return "stored";
   } catch (error) {
     if ([403, 404, 409, 412].includes(error.status) && (await findGone(batch, item.path, attempt.signal))) throw folderGone(item);
@@ -84,14 +84,20 @@ async function store(item, attempt) {
 }
 
 /** Return the headers that say where a new entry may be, and who may read it. */
-async function conditionsOf(item) {
-  await createParent(item.batch, item.path);
+async function conditionsOf(item, attempt) {
+  const { batch, path } = item;
+  const isInFolder = () => batch.existingAbove(path) !== batch.header.folder;
+  const isFirst = !isInFolder();
+  await createParent(batch, path);
+  // The browser must know the new folder before it has a file, or a reload after a rename would create it again.
+  if (isFirst && isInFolder()) await attempt.save();
   return { ...(await conditionsAt(item.batch, item.path)), ...(item.isPrivate && !item.replace && { "X-CallFS-Create-Mode": "0600" }) };
 }
 
-async function sendWhole(item, { signal, noteSums }) {
+async function sendWhole(item, attempt) {
+  const { signal, noteSums } = attempt;
   const { file, path, replace } = item;
-  const headers = { ...(await conditionsOf(item)), "X-CallFS-Set-MTime": new Date(file.lastModified).toISOString() };
+  const headers = { ...(await conditionsOf(item, attempt)), "X-CallFS-Set-MTime": new Date(file.lastModified).toISOString() };
   await noteSums(file.size);
   await transmit(item, signal, "PUT", urlOf(path), replace ? headers : { ...headers, "If-None-Match": "*" }, 0, file);
 }
@@ -101,7 +107,7 @@ async function sendInChunks(item, attempt) {
   let offset = item.upload ? await savedOffset(item, signal) : undefined;
   if (offset === undefined) {
     item.upload = undefined;
-    item.upload = await createUpload(item, signal);
+    item.upload = await createUpload(item, attempt);
     offset = 0;
   }
   while (offset < item.size) {
@@ -137,11 +143,12 @@ async function savedOffset(item, signal) {
   }
 }
 
-async function createUpload(item, signal) {
+async function createUpload(item, attempt) {
+  const { signal } = attempt;
   const { file, path, replace } = item;
   const metadata = { path, filetype: file.type, mtime: `${file.lastModified}`, overwrite: `${Boolean(replace)}` };
   const encoded = Object.entries(metadata).map(([name, value]) => `${name} ${btoa(unescape(encodeURIComponent(value)))}`);
-  const headers = { ...(await conditionsOf(item)), "Upload-Length": file.size, "Upload-Metadata": encoded.join() };
+  const headers = { ...(await conditionsOf(item, attempt)), "Upload-Length": file.size, "Upload-Metadata": encoded.join() };
   const response = await request("POST", urlOf("", {}, "uploads"), { headers, signal });
   return new URL(response.headers.get("Location"), document.baseURI).href;
 }
