@@ -43,6 +43,20 @@ def submit(page, label):
     expect(page.get_by_role("dialog", name=title, exact=True)).to_have_count(0)
 
 
+def test_a_corrected_error_disappears_when_the_browser_refuses_another_field(blank, daemon):
+    sign_in(blank, daemon.origin, daemon.keys["carol"], "admin/users")
+    button(blank, "Add user").click()
+    form = dialog(blank)
+    form.get_by_label("User name").fill("not a name")
+    button(form, "Add").click()
+    expect(form.get_by_role("alert")).to_contain_text("A user name must be")
+    form.get_by_label("User name").fill("una")
+    form.get_by_label("Signs in with").select_option("password")
+    button(form, "Add").click()
+    expect(form.get_by_label("Password", exact=True)).to_be_focused()
+    expect(form.get_by_role("alert")).to_have_count(0)
+
+
 def test_adding_editing_and_removing_a_user(blank, node, api):
     api("POST", "groups", {"group": "family"})
     api("POST", "groups", {"group": "office"})

@@ -18,7 +18,7 @@ export const Empty = ({ icon, title, children }) => html`
   <div class="empty"><${Icon} name=${icon} /><h2>${title}</h2><p class="hint">${children}</p></div>
 `;
 
-/** Return `[run, isBusy, error]` for an asynchronous job. Calls are ignored while it runs. */
+/** Return `[run, isBusy, error, clearError]` for an asynchronous job. Calls are ignored while it runs. */
 export function useJob(job) {
   const [state, setState] = useState({});
   const isRunning = useRef(false);
@@ -35,7 +35,7 @@ export function useJob(job) {
       isRunning.current = false;
     }
   }
-  return [run, Boolean(state.isBusy), state.error];
+  return [run, Boolean(state.isBusy), state.error, () => setState(({ isBusy }) => ({ isBusy }))];
 }
 
 /** A button that runs the asynchronous `run`, and shows its error beside itself. */
@@ -60,15 +60,16 @@ export const Tool = ({ icon, label, class: name = "", ...attributes }) => html`
  * `values` has the named fields. A checkbox is a boolean, and any other field is a string.
  */
 export function Form({ submit, label, danger = false, cancel, children, ...attributes }) {
-  const [start, isBusy, error] = useJob(submit);
+  const [start, isBusy, error, clearError] = useJob(submit);
   function onSubmit(event) {
     event.preventDefault();
     const fields = [...event.target.elements].filter((field) => field.name);
     const values = fields.map((field) => [field.name, field.type === "checkbox" ? field.checked : field.value]);
     start(Object.fromEntries(values), event.target);
   }
+  // An attempt that the browser refuses is not submitted, and would leave the error of the previous one in view.
   return html`
-    <form onSubmit=${onSubmit} ...${attributes}>
+    <form onSubmit=${onSubmit} onInvalidCapture=${clearError} ...${attributes}>
       ${children}
       <${Problem} error=${error} />
       <p class="buttons">
