@@ -416,7 +416,7 @@ def test_limited_key(page, node, admin):
     entry(page, "a.txt").wait_for()
     assert page.locator("#menu a").all_inner_texts() == ["Files", "Recent", "Shared", "Links", "carol"]
     page.click("#account")
-    page.wait_for_selector("text=limited to read in /reports")
+    page.wait_for_selector("text=limited to “Can view” in /reports")
     page.wait_for_selector("text=no limit")
     assert page.locator("main button").all_inner_texts() == ["Sign out"]
     admin.revoke_key(key.id)

@@ -175,6 +175,7 @@ def test_a_second_factor(browser, blank, daemon, admin):
     enter_code(page, codes[1])
     button(page.get_by_role("dialog", name="Key created"), "Close").click()
     assert admin.account("kim").stored_keys == 1
+    expect(page.get_by_text("8 recovery codes left")).to_be_visible()
     button(page, "New recovery codes").click()
     page.get_by_label("Current password").fill("the second one")
     submit(page, "Create")

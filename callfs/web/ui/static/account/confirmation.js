@@ -2,12 +2,16 @@
 
 import { call, get } from "../common/api.js";
 import { showForm } from "../common/dialogs.js";
+import { Store } from "../common/hooks.js";
 import { html } from "../common/preact.js";
 import { Field } from "../common/widgets.js";
 import { session, staysSignedIn } from "./session.js";
 import { codeField, goToProvider } from "./sign-in.js";
 
 const TITLE = "Confirm that it is you";
+
+/** The number of proofs that the server has accepted. Each may have used up a recovery code. */
+export const confirmations = new Store(0);
 
 /** @param {string} [password] */
 async function askForPassword(password) {
@@ -17,7 +21,10 @@ async function askForPassword(password) {
     ${login.has_second_factor && codeField()}
   `;
   /** @param {{password?: string, code?: string}} proof */
-  const submit = (proof) => call("POST", "me/confirmation", { password, ...proof });
+  async function submit(proof) {
+    await call("POST", "me/confirmation", { password, ...proof });
+    confirmations.set(confirmations.value + 1);
+  }
   return showForm(TITLE, fields, { label: "Confirm", submit });
 }
 

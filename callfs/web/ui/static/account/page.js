@@ -3,11 +3,12 @@
 import { get, urlOf } from "../common/api.js";
 import { showForm } from "../common/dialogs.js";
 import { countText, numberText, sizeText } from "../common/format.js";
-import { useLoad, useTitle } from "../common/hooks.js";
+import { useEvent, useLoad, useTitle } from "../common/hooks.js";
 import { html, useState } from "../common/preact.js";
 import { notify } from "../common/toasts.js";
 import { Field, Loaded, Meter } from "../common/widgets.js";
-import { withConfirmation } from "./confirmation.js";
+import { LEVELS } from "../sharing/access.js";
+import { confirmations, withConfirmation } from "./confirmation.js";
 import { DisplayName } from "./display-name.js";
 import { Keys } from "./keys.js";
 import { usageText } from "./quota.js";
@@ -38,6 +39,7 @@ function Security({ me }) {
     const refusal = await get("login", signal).catch((error) => (error.status === 403 ? error : Promise.reject(error)));
     return { needsHttps: refusal !== null, ...(await get(urlOf(`/${user}/login`, {}, "users"), signal)) };
   });
+  useEvent("change", result.reload, confirmations);
   function onChanged() {
     result.reload();
     setRevision((count) => count + 1);
@@ -90,7 +92,7 @@ export function AccountPage({ me }) {
       <h2>Usage</h2>
       <${Loaded} result=${usage}>${(data) => html`<${Usage} usage=${data} />`}<//>
       ${isLimited(me)
-        ? html`<p>You signed in with a key that is limited to ${me.level} in ${me.path}, so you cannot manage your password, sessions or keys.</p>`
+        ? html`<p>You signed in with a key that is limited to “${LEVELS[me.level]}” in ${me.path}, so you cannot manage your password, sessions or keys.</p>`
         : html`<${Security} me=${me} /><${Keys} me=${me} />`}
     </div>
   `;
