@@ -1,5 +1,7 @@
 """Previews of earlier versions. ``test_trash.py`` covers their download."""
 
+import re
+
 import pytest
 from playwright.sync_api import expect
 
@@ -41,3 +43,10 @@ def test_preview_of_a_picture(page, alice, home):
     versions = show_versions(page, alice, f"{home}/a.png", [picture(300, 200), picture(5, 5)])
     button(versions, "Preview").click()
     expect(dialog(page).locator("img")).to_have_js_property("naturalWidth", 300)
+
+
+def test_preview_of_a_pdf_leaves_its_width_to_the_page(page, alice, home):
+    page.evaluate("void Object.defineProperty(navigator, 'pdfViewerEnabled', {value: true})")
+    versions = show_versions(page, alice, f"{home}/a.pdf", [b"%PDF-1.4 old", b"%PDF-1.4 new"])
+    button(versions, "Preview").click()
+    expect(dialog(page).locator("iframe")).to_have_attribute("src", re.compile("^blob:.*#navpanes=0$"))

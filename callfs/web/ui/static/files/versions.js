@@ -74,7 +74,8 @@ async function loadPreview(item, signal) {
   if ((kind !== "image" && !isFramed) || item.size > MAX_PREVIEW_BYTES) return null;
   const url = await localUrl(await open(item, signal), isFramed ? "application/pdf" : INERT);
   signal.addEventListener("abort", () => URL.revokeObjectURL(url));
-  return isFramed ? html`<iframe src=${url} title=${item.name} />` : html`<${Picture} url=${url} name=${item.name} />`;
+  // Chromium's list of pages would take half of the dialog's width.
+  return isFramed ? html`<iframe src="${url}#navpanes=0" title=${item.name} />` : html`<${Picture} url=${url} name=${item.name} />`;
 }
 
 /** @param {{item: Version}} properties */
