@@ -13,7 +13,7 @@ from callfs import paths
 from callfs.errors import PermissionDenied
 from callfs.passive_types import is_passive
 
-Op = Literal["read", "list", "create", "replace", "thumbnail"]
+Op = Literal["read", "list", "create", "replace", "thumbnail", "delete"]
 
 MAX_FILENAME_CHARACTERS = 255
 

@@ -1,4 +1,4 @@
-"""Signs tokens, with which a browser reads or uploads files without an API key."""
+"""Signs tokens, with which a browser or a worker uses files without an API key."""
 
 import hmac
 import json
@@ -17,7 +17,7 @@ from callfs.client.errors import InvalidPath
 from callfs.client.names import check_name
 
 _STORED_KEY = re.compile(r"cfs_(?P<id>\w+)_[0-9a-f]{40}")
-_OPERATIONS = ("read", "list", "create", "replace", "thumbnail")
+_OPERATIONS = ("read", "list", "create", "replace", "thumbnail", "delete")
 _HOUR_SECONDS = 3600
 _MAX_SECONDS = 7 * 24 * _HOUR_SECONDS
 _MAX_LENGTH = 4096
@@ -64,7 +64,8 @@ class TokenMethods(BaseClient):
         answers their tokens with 401.
 
         :param path: one file, or with a trailing slash a tree, such as ``safe_join("/app", customer) + "/"``.
-        :param ops: any of ``read``, ``list``, ``create``, ``replace`` and ``thumbnail``, which ``read`` includes.
+        :param ops: any of ``read``, ``list``, ``create``, ``replace``, ``delete`` and ``thumbnail``, which ``read``
+            includes.
         :param seconds: the lifetime, by default an hour. A lifetime of an hour or more ends at the next full hour,
             so that repeated calls return the same URL and browsers can use their caches. If that would exceed
             seven days, it ends an hour earlier. A lifetime below an hour is never extended.

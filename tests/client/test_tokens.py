@@ -79,7 +79,7 @@ def test_a_path_is_never_repaired(path):
     [
         ({"ops": "read"}, "list of strings"),
         ({"ops": []}, "empty"),
-        ({"ops": ["delete"]}, "delete"),
+        ({"ops": ["move"]}, "move"),
         ({"ops": ["replace"]}, "needs max_size"),
         ({"max_size": 5e6}, "max_size"),
         ({"max_age": -1}, "max_age"),

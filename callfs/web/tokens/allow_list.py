@@ -32,8 +32,9 @@ class Rule(NamedTuple):
 DOWNLOAD = Rule(("read", "list"), ("download", "filename", "thumbnail", "fit", "format"))
 _LIST = Rule(("list",), ("recursive", "max_depth", "limit", "cursor", "details"))
 _WRITE = Rule(("create", "replace"), ("overwrite",))
+_DELETE = Rule(("delete",))
 _RULES: Mapping[str, Mapping[str, Rule]] = {
-    "/v1/files/{path}": {"GET": DOWNLOAD, "HEAD": DOWNLOAD, "PUT": _WRITE, "POST": _WRITE},
+    "/v1/files/{path}": {"GET": DOWNLOAD, "HEAD": DOWNLOAD, "PUT": _WRITE, "POST": _WRITE, "DELETE": _DELETE},
     "/v1/directories/{path}": {"GET": _LIST, "HEAD": _LIST},
     "/v1/uploads": {"POST": Rule()},
     "/v1/uploads/{id}": dict.fromkeys(("HEAD", "PATCH", "DELETE", "POST"), Rule()),
@@ -53,7 +54,7 @@ def rule_for(entry: RouteEntry, method: str) -> Rule:
         return _RULES[entry.pattern][method]
     except KeyError:
         raise PermissionDenied(
-            f"a token can only read, list and upload files; {method} {entry.pattern} requires an API key"
+            f"a token can only read, list, upload and delete files; {method} {entry.pattern} requires an API key"
         ) from None
 
 

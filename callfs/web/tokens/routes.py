@@ -27,6 +27,7 @@ _LEVELS: Mapping[Op, Level] = {
     "create": Level.APPEND,
     "replace": Level.WRITE,
     "thumbnail": Level.READ,
+    "delete": Level.WRITE,
 }
 
 

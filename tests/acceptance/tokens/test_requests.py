@@ -9,6 +9,7 @@ from functools import partial
 import pytest
 from PIL import ExifTags, Image
 
+from callfs.client import Client
 from callfs.web import write_options
 from callfs.web.routing import Access
 from callfs.web.semantics.representation import STORED_HEADERS
@@ -21,7 +22,7 @@ from tests.support.tokens import Holder, key_id, signing_key
 from tests.support.waiting import eventually
 
 ACCEPTING = {
-    "/v1/files/{path}": ("GET", "HEAD", "PUT", "POST"),
+    "/v1/files/{path}": ("GET", "HEAD", "PUT", "POST", "DELETE"),
     "/v1/directories/{path}": ("GET", "HEAD"),
     "/v1/uploads": ("POST",),
     "/v1/uploads/{id}": ("HEAD", "PATCH", "DELETE", "POST"),
@@ -67,7 +68,7 @@ def test_only_the_allow_list_accepts_tokens(app):
 
 def test_each_operation_allows_only_itself(app):
     picture = stored_picture(app, "a.png")
-    for op in ("read", "list", "create", "replace", "thumbnail"):
+    for op in ("read", "list", "create", "replace", "thumbnail", "delete"):
         eve = app.holder(op)
         reads = [
             eve.get(app.own),
@@ -90,7 +91,28 @@ def test_each_operation_allows_only_itself(app):
         ]
         expected = {"create": [201, 412, 201, 409, 412], "replace": [412, 200, 409, 409, 200]}
         assert [each.status for each in writes] == expected.get(op, [403] * 5)
+        assert eve.delete(app.owner.stored(app.eve + "scratch")).status == (204 if op == "delete" else 403)
     assert app.owner.names(app.eve + "new") == ["create", "create2"]
+
+
+def test_a_token_deletes_only_files_and_keeps_their_history(app):
+    with Client(app.daemon.origin, app.daemon.keys["alice"]) as owner:
+        owner.set_policy(app.top, history={"keep": 3600})
+        eve, empty = app.holder("delete"), app.owner.made(app.eve + "empty")
+        refused = [
+            eve.delete(app.foreign),
+            eve.delete(app.eve),
+            eve.delete(empty),
+            eve.delete(app.own, "permanent=true"),
+            eve.delete(app.own, "recursive=true"),
+            app.holder("delete", key=signing_key(app.owner, level="append")).delete(app.own),
+        ]
+        assert [each.status for each in refused] == [403] * len(refused)
+        assert eve.delete(app.own, headers={"If-Match": '"stale"'}).status == 412
+        assert app.owner.names(app.eve) == ["empty", "own.txt"]
+        assert app.holder("delete", path=app.own).delete(app.own).status == 204
+        assert eve.delete(app.own).status == 404
+        assert [each.kind for each in owner.history(app.own)] == ["deleted"]
 
 
 def test_a_thumbnail_token_never_reveals_the_original(app):

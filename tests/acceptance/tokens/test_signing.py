@@ -54,7 +54,7 @@ def test_invalid_claims_are_named(app):
     signer, now = Holder(app.daemon, app.key), int(time.time())
     for name, values in {
         "path": [None, "", "//", app.eve[1:], app.eve + "/", app.eve + "../", app.eve + "./a", "/\x01", 7],
-        "ops": [None, [], ["delete"], "read"],
+        "ops": [None, [], ["move"], "read"],
         "exp": [None, "tomorrow", now * 1000, now + WEEK + 600, 10**30, True],
         "max_size": [None, -1, 1.5],
         "types": [[], ["image"], ["*/png"], ["text/plain; charset=utf-8"], "image/*"],

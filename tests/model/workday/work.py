@@ -271,6 +271,9 @@ def remove(office, user, entry):
     oracle.delete(entry)
     is_for_s3 = entry.content is not None and entry.parent is office.share
     match office.pick(["cli", "rest", "dav", *["sftp"] * is_for_sftp, *["s3"] * is_for_s3]):
+        case "rest" if entry.content is not None and len(path) % 2:
+            office.http(None, "DELETE", f"{office.token_prefix(user, path, 'delete')}/v1/files{path}")
+            oracle.credit_application(removed=entry.content)
         case "cli":
             is_promised = "Kept until" in office.cli(user, "rm", "-r", path).stderr
             assert is_promised != entry.is_destroyed, "rule 4: rm does not report what the policy keeps"

@@ -53,6 +53,8 @@ def remove(command: Remove, facts: Facts, deletes_version: bool = False) -> Deci
     if not continues_delivery(access, command.preconditions):
         check_may_delete(access)
     inode, chain, ancestors = access.inode, access.chain, access.chain[:-1]
+    if inode.is_directory and command.principal.token is not None:  # its grants and policy would end with it
+        raise PermissionDenied(f"a token can delete only files, and {command.path} is a directory")
     descendants = _check_descendants(command, access, facts)
     is_retainable = _check_history(command, access, descendants, facts)
     check_readable(access, command.preconditions)
