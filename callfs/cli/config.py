@@ -178,8 +178,7 @@ def validate() -> None:
     """
     Validate the configuration.
 
-    If it is valid, print the effective settings with secrets masked. Otherwise list every problem and exit with
-    status 2.
+    If it is invalid, list every problem and exit with status 2. `callfs config show` prints the settings.
     """
     loaded = load_configuration(config_path())
     if problems := check_urls(loaded.config.notifications.urls):
@@ -188,7 +187,6 @@ def validate() -> None:
     if loaded.mistakes:
         click.echo("A new store and a reload refuse these values; correct them first.", err=True)
     click.echo("Configuration is valid")
-    click.echo(render_config(loaded.config), nl=False)
 
 
 @config.command()

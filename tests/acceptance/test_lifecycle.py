@@ -6,6 +6,7 @@ import json
 import random
 import re
 import secrets
+import shutil
 import signal
 import socket
 import sys
@@ -18,8 +19,10 @@ import yaml
 
 from tests.acceptance.conftest import StartDaemon
 from tests.acceptance.test_workers import imports_once
-from tests.support.daemon import Daemon, callfs
+from tests.support.daemon import Daemon, callfs, callfs_begun
 from tests.support.http import Client, Wire
+from tests.support.minimal import PRINTED_KEY
+from tests.support.ports import free_port
 from tests.support.waiting import eventually, pace, stays
 
 ACCESS_FIELDS = {
@@ -276,11 +279,10 @@ class TestConfigCommands:
         ],
     )
     def test_validate(self, configured: Daemon, arguments: list[str]) -> None:
-        """config validate says so, shows the effective settings, masks secrets, and exits with 0."""
+        """config validate says so, prints no secret, and exits with 0."""
         done = callfs(*(argument.format(path=configured.config_path) for argument in arguments))
         assert done.returncode == 0, done.stderr
-        assert "Configuration is valid" in done.stdout
-        assert str(configured.root) in done.stdout
+        assert done.stdout == "Configuration is valid\n"
         for secret in configured.secrets():
             assert secret not in done.stdout + done.stderr
 
@@ -328,6 +330,19 @@ class TestConfigCommands:
         assert Client(configured.address, key).put("/f", b"x").status == 201
         assert configured.client().head("/f")["X-CallFS-Owner"] == "dora"
 
+    def test_a_copy_of_the_example_starts_a_node(self, tmp_path: Path) -> None:
+        """The quick start: copy config.yaml.example, and run the server."""
+        shutil.copy(Path(__file__).parents[2] / "config.yaml.example", tmp_path / "config.yaml")
+        done = callfs("config", "validate", folder=tmp_path)
+        assert (done.returncode, done.stdout, done.stderr) == (0, "Configuration is valid\n", "")
+        port = free_port()
+        ports = {"CALLFS_SERVER__LISTEN_ADDR": f"127.0.0.1:{port}", "CALLFS_METRICS__LISTEN_ADDR": ""}
+        with callfs_begun("server", "-c", str(tmp_path / "config.yaml"), environment=ports):
+            eventually(lambda: callfs("healthcheck", folder=tmp_path, environment=ports).returncode == 0)
+            with contextlib.closing(Client(("127.0.0.1", port), PRINTED_KEY)) as client:
+                assert client.put("/f", b"x").status == 201
+        assert (tmp_path / "data/callfs.sqlite3").exists()
+
     def test_json_file(self, configured: Daemon, tmp_path: Path) -> None:
         """A configuration may be JSON."""
         path = tmp_path / "config.json"
@@ -340,7 +355,7 @@ class TestConfigCommands:
         folder = tmp_path / "here"
         folder.mkdir()
         (folder / name).write_text(json.dumps(configured.settings))
-        done = callfs("config", "validate", folder=folder)
+        done = callfs("config", "show", folder=folder)
         assert done.returncode == 0, done.stderr
         assert str(configured.root) in done.stdout
 

@@ -41,12 +41,8 @@ def terminal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Terminal:
 
 class TestValidate:
     def test_valid(self, terminal: Terminal) -> None:
-        """A valid configuration is said to be so, and the effective settings follow, secrets masked."""
-        status, out, err = terminal.run("config", "validate", CALLFS_LOG__LEVEL="debug")
-        first, _, settings = out.partition("\n")
-        assert (status, first, err) == (0, "Configuration is valid", "")
-        assert yaml.safe_load(settings)["log"]["level"] == "debug"
-        assert not any(secret in out for secret in AUTH.values())
+        """Only the verdict is printed."""
+        assert terminal.run("config", "validate", CALLFS_LOG__LEVEL="debug") == (0, "Configuration is valid\n", "")
 
     def test_invalid(self, terminal: Terminal) -> None:
         """Every problem is listed on standard error, exit status 2, nothing on standard output."""

@@ -82,9 +82,11 @@ def callfs(
 
 
 @contextlib.contextmanager
-def callfs_begun(*arguments: str) -> Iterator[Process]:
+def callfs_begun(*arguments: str, environment: Mapping[str, str] | None = None) -> Iterator[Process]:
     """Begin a ``callfs`` command; it has ended, by itself or by force, at the end of the block."""
-    process = begin([sys.executable, "-m", "callfs", *arguments])
+    process = begin(
+        [sys.executable, "-m", "callfs", *arguments], environment=environment and child_environment(environment)
+    )
     try:
         yield process
     finally:
