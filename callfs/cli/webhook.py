@@ -5,7 +5,7 @@ from dataclasses import asdict
 import click
 
 from callfs.cli.administrator import connected, server_options
-from callfs.cli.files.common import json_option, print_json, printable, utc_time
+from callfs.cli.files.common import change_filter_options, json_option, print_json, printable, utc_time
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure
 from callfs.cli.json_report import json_report, record
 from callfs.cli.options import config_option
@@ -45,6 +45,12 @@ def _warn_if_disabled(hook: Webhook) -> None:
         click.echo(f"The webhook is still disabled; 'callfs webhook enable {hook.id}' resumes it.", err=True)
 
 
+def _scope(hook: Webhook) -> str:
+    """Return a webhook's path, followed by its filters."""
+    filters = [*hook.kinds, *([] if hook.name is None else [hook.name])]
+    return f"{hook.path} ({', '.join(filters)})" if filters else hook.path
+
+
 def _print(hook: Webhook) -> None:
     fields = asdict(hook) | {"created_at": utc_time(hook.created_at)}
     if hook.secret is None:
@@ -55,9 +61,10 @@ def _print(hook: Webhook) -> None:
 @webhook.command(epilog=STATUS_HELP)
 @click.argument("url")
 @click.option("--path", default="/", show_default=True, help="Send only the changes at and below this path.")
+@change_filter_options
 @server_options
 @json_option
-def add(url: str, path: str, server: str, as_json: bool) -> None:
+def add(url: str, path: str, kinds: list[str], name: str | None, server: str, as_json: bool) -> None:
     """
     Post all later changes to URL, and print the secret that signs them. It is shown only once.
 
@@ -68,13 +75,13 @@ def add(url: str, path: str, server: str, as_json: bool) -> None:
     to a day, and a restart ends it. Status 410 disables the webhook until `callfs webhook enable`.
     """
     with connected("webhook add", server) as client:
-        hook = client.add_webhook(url, path)
+        hook = client.add_webhook(url, path, kinds=kinds, name=name)
         if as_json:
             _print(hook)
             return
         click.echo(
             printable(
-                f"Added webhook {hook.id} for {hook.path}. Give the receiver this signing secret, then run "
+                f"Added webhook {hook.id} for {_scope(hook)}. Give the receiver this signing secret, then run "
                 f"'callfs webhook test {hook.id}':"
             ),
             err=True,
@@ -94,7 +101,8 @@ def list_command(server: str, as_json: bool) -> None:
                 _print(hook)
             return
         rows = [
-            (each.id, each.state, str(each.backlog), each.path, each.url, each.last_error or "") for each in hooks
+            (each.id, each.state, str(each.backlog), _scope(each), each.url, each.last_error or "")
+            for each in hooks
         ]
         click.echo("\n".join(table(("ID", "STATE", "BACKLOG", "PATH", "URL", "LAST ERROR"), rows, right=(2,))))
 

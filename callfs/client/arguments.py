@@ -2,6 +2,7 @@
 
 import os
 import re
+from collections.abc import Iterable
 from datetime import datetime
 
 ServerPath = str | os.PathLike[str]
@@ -36,3 +37,8 @@ def time_text(when: datetime, name: str = "mtime") -> str:
     if when.utcoffset() is None:
         raise ValueError(f"{name} has no time zone; use datetime.now(UTC) or call astimezone() on it")
     return when.isoformat()
+
+
+def kinds_list(kinds: Iterable[str]) -> list[str]:
+    """Return the kinds of a filter for changes. A string is one kind, not its letters."""
+    return [kinds] if isinstance(kinds, str) else list(kinds)

@@ -3,12 +3,12 @@
 import math
 import threading
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Self
 
-from callfs.client.arguments import ServerPath
+from callfs.client.arguments import ServerPath, kinds_list
 from callfs.client.base import BaseClient, parse_json, path_target
 from callfs.client.connections import Request
 from callfs.client.errors import CallFSError
@@ -151,6 +151,8 @@ class ChangeMethods(BaseClient):
         wait_seconds: float = 0,
         limit: int | None = None,
         rescan: bool = False,
+        kinds: Iterable[str] = (),
+        name: str | None = None,
     ) -> ChangePage:
         """
         Return the next changes at and below a path, which need not exist.
@@ -160,40 +162,56 @@ class ChangeMethods(BaseClient):
         :param limit: the maximum number of changes, at most 1,000.
         :param rescan: whether to get one ``rescan`` if the cursor is too old, or your role or groups have changed.
             Pass it in every call, including the first.
+        :param kinds: the only kinds of change to return, apart from ``rescan``.
+        :param name: a pattern for the names of the changed entries, such as ``*.{mp4,mov}``. Case is ignored. It
+            does not exclude a ``rescan``, or the move or deletion of a directory.
         :raises CursorExpired: the server no longer has all changes after the cursor.
         """
-        return parse_page(self._json(_changes_request(path, cursor, wait_seconds, limit, rescan)))
+        request = _changes_request(path, cursor, wait_seconds, kinds_list(kinds), name, limit, rescan)
+        return parse_page(self._json(request))
 
     def watch(
         self,
         path: ServerPath = "/",
         cursor: str | None = None,
         *,
+        kinds: Iterable[str] = (),
+        name: str | None = None,
         on_outage: Callable[[CallFSError], object] | None = None,
     ) -> Watch:
         """
         Return an endless iterator over the changes at and below a path, which need not exist.
 
         The iterator waits out an outage of any length without missing a change. It raises
-        :class:`~callfs.client.CursorExpired` if the server no longer has the next change.
+        :class:`~callfs.client.CursorExpired` if the server no longer has the next change. ``kinds`` and ``name``
+        select the changes, as in :meth:`changes`.
 
         :param cursor: the cursor to resume from. By default the iterator starts at the time of this call.
         :param on_outage: called with the error of each failed attempt to reach the server.
         """
+        wanted = kinds_list(kinds)
 
         def read(cursor: str, wait_seconds: float) -> ChangePage:
-            return parse_page(parse_json(self._send_once(_changes_request(path, cursor, wait_seconds)).read()))
+            request = _changes_request(path, cursor, wait_seconds, wanted, name)
+            return parse_page(parse_json(self._send_once(request).read()))
 
-        first = self.changes(path, cursor)
+        first = self.changes(path, cursor, kinds=wanted, name=name)
         return Watch(read, first, cursor or first.cursor, on_outage)
 
 
 def _changes_request(
-    path: ServerPath, cursor: str | None, wait_seconds: float, limit: int | None = None, rescan: bool = False
+    path: ServerPath,
+    cursor: str | None,
+    wait_seconds: float,
+    kinds: Sequence[str],
+    name: str | None,
+    limit: int | None = None,
+    rescan: bool = False,
 ) -> Request:
     given = {"cursor": cursor, "wait": f"{wait_seconds:.3f}" if wait_seconds else None, "limit": limit}
     given["rescan"] = "true" if rescan else None
+    given |= {"kind": ",".join(kinds) if kinds else None, "name": name}
     target = path_target(
-        path, {name: str(value) for name, value in given.items() if value is not None}, "/v1/changes"
+        path, {key: str(value) for key, value in given.items() if value is not None}, "/v1/changes"
     )
     return Request(method="GET", target=target, repeatable=True, wait_seconds=max(0, wait_seconds), is_listing=True)

@@ -1,12 +1,12 @@
 """Webhooks: the values that describe them, and the client's methods."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
 from urllib.parse import quote
 
-from callfs.client.arguments import ServerPath, path_text
+from callfs.client.arguments import ServerPath, kinds_list, path_text
 from callfs.client.base import BaseClient, json_request
 from callfs.client.connections import Request
 
@@ -19,6 +19,8 @@ class Webhook:
     A URL to which the server posts the changes at and below a path.
 
     :ivar url: the receiver's URL, with any password masked.
+    :ivar kinds: the kinds of change that are sent, or none for all.
+    :ivar name: the pattern for the names whose changes are sent, if any.
     :ivar state: ``active``, ``failing`` or ``disabled``.
     :ivar backlog: the number of undelivered changes. A large number is an upper bound.
     :ivar last_error: the reason why the last attempt failed, or ``None`` if it succeeded.
@@ -29,6 +31,8 @@ class Webhook:
     id: str
     url: str
     path: str
+    kinds: Sequence[str] = ()
+    name: str | None = None
     created_by: str
     created_at: datetime
     state: str
@@ -72,6 +76,8 @@ def parse_webhook(item: Mapping[str, Any]) -> Webhook:
         id=item["id"],
         url=item["url"],
         path=item["path"],
+        kinds=tuple(item["kinds"]),
+        name=item["name"],
         created_by=item["created_by"],
         created_at=datetime.fromisoformat(item["created_at"]),
         state=item["state"],
@@ -85,9 +91,16 @@ def parse_webhook(item: Mapping[str, Any]) -> Webhook:
 class WebhookMethods(BaseClient):
     """The methods of :class:`~callfs.client.Client` for webhooks. Only administrators can use them."""
 
-    def add_webhook(self, url: str, path: ServerPath = "/") -> Webhook:
-        """Have all later changes at and below a path posted to a URL. Only this result includes the secret."""
-        return parse_webhook(self._json(json_request("POST", _WEBHOOKS, {"url": url, "path": path_text(path)})))
+    def add_webhook(
+        self, url: str, path: ServerPath = "/", *, kinds: Iterable[str] = (), name: str | None = None
+    ) -> Webhook:
+        """
+        Have all later changes at and below a path posted to a URL. Only this result includes the secret.
+
+        ``kinds`` and ``name`` select the changes, as in :meth:`changes`.
+        """
+        order = {"url": url, "path": path_text(path), "kinds": kinds_list(kinds), "name": name}
+        return parse_webhook(self._json(json_request("POST", _WEBHOOKS, order)))
 
     def webhooks(self) -> Sequence[Webhook]:
         """Return all webhooks, oldest first."""

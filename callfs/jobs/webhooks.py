@@ -94,10 +94,10 @@ class Delivery:
 
     async def count_backlog(self) -> None:
         """Add the next page of changes to the backlog, if the loop is behind."""
-        start = self._counted
+        start, hook = self._counted, self.hook.value
         if self.backlog and start is not None:
             with suppress(CursorExpired):
-                page = await self._context.feed.read(READER, self.hook.value.path, start)
+                page = await self._context.feed.read(READER, hook.path, start, only=hook.only)
                 if self._counted is start:
                     self.backlog, self._counted = self.backlog + len(page.events), page.cursor
 
@@ -128,7 +128,9 @@ class Delivery:
                 send = partial(context.sender.send_notice, hook, "reset", progress.reset_at)
                 progress = await self._deliver(send, progress.reset_at, cursor)
             try:
-                page = await context.feed.poll(lambda: succeed(READER), hook.path, cursor, _CHECKPOINT_SECONDS)
+                page = await context.feed.poll(
+                    lambda: succeed(READER), hook.path, cursor, _CHECKPOINT_SECONDS, only=hook.only
+                )
             except CursorExpired:
                 progress = await self._begin_reset()
                 cursor = Cursor.parse(progress.cursor)

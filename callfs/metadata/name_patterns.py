@@ -11,6 +11,8 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache
 
 from callfs import patterns
+from callfs.errors import BadRequest
+from callfs.paths import MAX_SEGMENT_BYTES
 
 _ACCENTS = re.compile(
     "[\u0300-\u036f\u1ab0-\u1aff\u1dc0-\u1dff\ufe00-\ufe0f\ufe20-\ufe2f"
@@ -177,3 +179,16 @@ class NamePattern(NameFilter):
         if self._with_accents is None:
             return super().select(lists)
         return iter(sorted({*super().select(lists), *self._with_accents.select(lists)}))
+
+
+@lru_cache(256)
+def parse_name_pattern(text: str) -> NamePattern:
+    """Return the pattern that a client has sent as ``name``, or raise :class:`BadRequest`."""
+    if not 0 < len(text) <= MAX_SEGMENT_BYTES or "/" in text:
+        raise BadRequest(
+            f"name must be a pattern of 1 to {MAX_SEGMENT_BYTES} characters without '/', such as *.jpg"
+        )
+    try:
+        return NamePattern(text)
+    except patterns.InvalidPattern as error:
+        raise BadRequest(f"name is not a valid pattern: {error}") from error

@@ -24,7 +24,7 @@ _MIN_SIMILARITY = 0.85
 _OPTION_PREFIXES = ("x-callfs-", "x-oc-", "x-expected-")
 """The names of write options that work only as headers."""
 
-LIST_SEPARATORS = {"tag": ",", "entry": "\0"}
+LIST_SEPARATORS = {"tag": ",", "kind": ",", "entry": "\0"}
 """The parameters that can be repeated, and the characters that join their values."""
 
 

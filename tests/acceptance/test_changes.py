@@ -58,6 +58,42 @@ def start_poll(daemon, client, path, **query):
     return wire
 
 
+def test_filters(alice, home):
+    alice.stored(f"{home}/old/a.mp4")
+    start = page(alice, home)["cursor"]
+    alice.stored(f"{home}/new/a.MP4")
+    alice.stored(f"{home}/new/a.MP4")
+    alice.stored(f"{home}/b.mov.part")
+    move(alice, f"{home}/b.mov.part", f"{home}/b.mov")
+    move(alice, f"{home}/b.mov", f"{home}/b.done")
+    chmod(alice, f"{home}/new", "0700")
+    remove(alice, f"{home}/old")
+
+    def lines(query):
+        changes = alice.request("GET", f"{changes_target(home, cursor=start)}&{query}").json()["changes"]
+        return [f"{each['kind']} {each['path'].removeprefix(home)}" for each in changes]
+
+    assert lines("name=*.%7Bmp4,mov%7D") == [
+        *("created /new/a.MP4", "modified /new/a.MP4", "moved /b.mov", "moved /b.done"),
+        *("rescan /new", "deleted /old"),
+    ]
+    assert lines("kind=modified,deleted") == ["modified /new/a.MP4", "rescan /new", "deleted /old"]
+    assert lines("kind=modified&kind=deleted") == lines("kind=modified,deleted")
+    assert lines("kind=created&name=*.mp4") == ["created /new/a.MP4", "rescan /new"]
+    assert lines("kind=moved&limit=1") == ["moved /b.mov"]
+    for query in ({"kind": "create"}, {"kind": ""}, {"name": ""}, {"name": "new/*.mp4"}, {"name": "[a"}):
+        assert alice.request("GET", changes_target(home, **query)).status == 400
+
+
+def test_a_filtered_watch_waits_for_its_change(daemon, alice, home):
+    with Client(daemon.origin, daemon.keys["alice"]) as files, ThreadPoolExecutor() as pool:
+        waiting = pool.submit(next, files.watch(home, kinds=["created"], name="*.mp4"))
+        alice.stored(f"{home}/a.txt")
+        assert alice.delete(f"{home}/a.txt").status == 204
+        alice.stored(f"{home}/a.mp4")
+        assert waiting.result(20).path == f"{home}/a.mp4"
+
+
 def test_kinds_and_fields(alice, home):
     reader = Reader(alice, home)
     etag = alice.put(f"{home}/d/é f", b"12345")["ETag"]

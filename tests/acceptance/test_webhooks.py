@@ -98,6 +98,23 @@ def test_signed_and_in_order(node, admin, receiver):
         receiver.requests[0].verified(other.secret)
 
 
+def test_filters(node, admin, receiver):
+    receiver.status = 503
+    options = "--path", "/films", "--kind", "created,moved", "--name", "*.mp4", "-c", str(node.config_path)
+    assert callfs("webhook", "add", receiver.url, *options).returncode == 0
+    assert "/films (created, moved, *.mp4)" in callfs("webhook", "list", "-c", str(node.config_path)).stdout
+    for name in ("a.txt", "a.mp4", "a.mp4", "b.txt", "b.mp4"):
+        admin.write(f"/films/{name}", b"")
+    hook = wait_state(admin, "failing", 2)
+    assert admin.skip_webhook_message(hook.id).path == "/films/a.mp4"
+    receiver.status = 204
+    receiver.wait_for("created /films/b.mp4")
+    assert receiver.accepted() == ["created /films/b.mp4"]
+    for wrong in ({"kinds": ["create"]}, {"name": "films/*.mp4"}):
+        with pytest.raises(BadRequest):
+            admin.add_webhook(receiver.url, **wrong)
+
+
 def test_failing_receiver(node, admin, receiver):
     receiver.status = 503
     url = receiver.url.replace("//", "//me:pass%40word@") + "?token=in-the-query"

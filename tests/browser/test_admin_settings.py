@@ -192,6 +192,25 @@ def test_searching_a_large_tree_in_steps(blank, daemon, admin, home):
     expect(button(blank, "Search further")).to_have_count(0)
 
 
+def test_a_webhook_with_filters(blank, start_daemon):
+    node = start_daemon(LOOPBACK)
+    with closing(Receiver()) as receiver, Client(node.origin, node.keys["carol"]) as admin:
+        sign_in(blank, node.origin, node.keys["carol"], "admin/webhooks")
+        button(blank, "Add webhook").click()
+        dialog(blank).get_by_label("URL").fill(receiver.url)
+        dialog(blank).get_by_label("Names").fill("*.mp4")
+        for label in ("Created", "Modified", "Attributes changed", "Moved", "Deleted"):
+            dialog(blank).get_by_label(label).uncheck()
+        button(dialog(blank), "Add").click()
+        expect(dialog(blank).get_by_role("alert")).to_contain_text("at least one")
+        dialog(blank).get_by_label("Created").check()
+        assert_accessible_at_both_widths(blank)
+        submit(blank, "Add")
+        submit(blank, "Done")
+        expect(row(blank, receiver.url)).to_contain_text("Changes in / to *.mp4 (created)")
+        assert [(each.name, each.kinds) for each in admin.webhooks()] == [("*.mp4", ("created",))]
+
+
 def test_webhooks(blank, start_daemon):
     node = start_daemon({**LOOPBACK, "auth": {"key_secret": "a secret for the webhooks' keys"}})
     with closing(Receiver()) as receiver, Client(node.origin, node.keys["carol"]) as admin:

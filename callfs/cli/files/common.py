@@ -20,6 +20,24 @@ def json_option[F: Callable[..., Any]](function: F) -> F:
     return click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")(function)
 
 
+def change_filter_options[F: Callable[..., Any]](function: F) -> F:
+    """Add ``--kind`` and ``--name``, which select changes."""
+    kind = click.option(
+        "--kind",
+        "kinds",
+        metavar="KIND",
+        multiple=True,
+        callback=lambda _context, _option, values: [each for value in values for each in value.split(",")],
+        help="Only changes of this kind: created, modified, attributes, moved or deleted. Can be repeated.",
+    )
+    name = click.option(
+        "--name",
+        metavar="PATTERN",
+        help="Only entries with such a name, as in `callfs find`, and moved or deleted directories.",
+    )
+    return kind(name(function))
+
+
 def jobs_option[F: Callable[..., Any]](function: F) -> F:
     """Add the ``--jobs`` option to a command. Its default is ``None``."""
     return click.option(

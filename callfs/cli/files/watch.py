@@ -4,7 +4,7 @@ import sys
 
 import click
 
-from callfs.cli.files.common import json_option, print_json, printable, utc_time
+from callfs.cli.files.common import change_filter_options, json_option, print_json, printable, utc_time
 from callfs.cli.files.failures import STATUS_HELP, UsageFailure, report_failures
 from callfs.cli.files.remote_paths import Servers, parse
 from callfs.cli.interrupt import cleanup_on_signal, exit_on_signals
@@ -18,24 +18,27 @@ _INTERRUPTED_STATUS = 130
 @click.command(epilog=STATUS_HELP)
 @click.argument("path", default="/", metavar="[[NAME:]PATH]")
 @click.option("--cursor", metavar="CURSOR", help="Resume after this cursor instead of starting at the present.")
+@change_filter_options
 @json_option
-def watch(path: str, cursor: str | None, as_json: bool) -> None:
+def watch(path: str, cursor: str | None, kinds: list[str], name: str | None, as_json: bool) -> None:
     """
     Print the changes at and below PATH (default /) as they happen, until interrupted.
 
     PATH need not exist. The command waits out an outage without missing a change. To resume later, pass the cursor
     of the last JSON line, or the cursor that is printed on Ctrl-C, to --cursor. The command fails if the server no
-    longer has the changes after the cursor.
+    longer has the changes after the cursor. No filter hides a rescan, which can stand for any change.
     """
     with report_failures("watch") as failures:
         remote = parse(path)
         client = Servers().client(remote)
         if cursor is None and has_wildcards(remote.path) and not client.exists(remote.path):
             raise UsageFailure(
-                f"watch takes a path, not a pattern, and {remote.path} does not exist; specify a directory, or "
-                "create the entry first if that is its name"
+                f"watch takes a path, not a pattern, and {remote.path} does not exist; specify a directory and "
+                "--name, or create the entry first if that is its name"
             )
-        changes = client.watch(remote.path, cursor, on_outage=lambda error: failures.note(f"{error}; retrying"))
+        changes = client.watch(
+            remote.path, cursor, kinds=kinds, name=name, on_outage=lambda error: failures.note(f"{error}; retrying")
+        )
         printed = changes.cursor
         is_printing = False
 

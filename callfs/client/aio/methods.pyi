@@ -55,7 +55,9 @@ class AsyncMethods:
         display_name: str | None = ...,
         reuse_name: bool = ...,
     ) -> NewUser: ...
-    async def add_webhook(self, url: str, path: ServerPath = ...) -> Webhook: ...
+    async def add_webhook(
+        self, url: str, path: ServerPath = ..., *, kinds: Iterable[str] = ..., name: str | None = ...
+    ) -> Webhook: ...
     async def change(
         self,
         path: ServerPath,
@@ -77,6 +79,8 @@ class AsyncMethods:
         wait_seconds: float = ...,
         limit: int | None = ...,
         rescan: bool = ...,
+        kinds: Iterable[str] = ...,
+        name: str | None = ...,
     ) -> ChangePage: ...
     def child_usage(self, path: ServerPath) -> AsyncIterator[tuple[str, Usage]]: ...
     async def copy(
@@ -337,6 +341,8 @@ class AsyncMethods:
         path: ServerPath = ...,
         cursor: str | None = ...,
         *,
+        kinds: Iterable[str] = ...,
+        name: str | None = ...,
         on_outage: Callable[[CallFSError], object] | None = ...,
     ) -> AsyncWatch: ...
     async def webhooks(self) -> Sequence[Webhook]: ...

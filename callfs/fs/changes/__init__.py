@@ -6,6 +6,7 @@ The change feed, as its readers see it. The metadata store appends the entries.
 =================  ===========================================================================
 ``feed.py``        Reads pages of changes, and waits for the next change
 ``view.py``        Turns an entry into the change that one reader of one path may see
+``filters.py``     Selects changes by kind and name
 ``position.py``    Tells whether a store descends from an earlier state
 ``grant_log.py``   Tells which subjects had a grant at an earlier position
 ``tail.py``        Polls the store once for all waiting readers of a process

@@ -10,6 +10,7 @@ from twisted.internet.interfaces import IReactorTime
 from callfs.errors import PermissionDenied
 from callfs.fs.access import is_waypoint
 from callfs.fs.changes.epochs import check_epoch, current_epoch
+from callfs.fs.changes.filters import NO_FILTER, ChangeFilter
 from callfs.fs.changes.grant_log import GrantLogs
 from callfs.fs.changes.tail import Tail
 from callfs.fs.changes.view import Event, View
@@ -93,7 +94,14 @@ class ChangeFeed:
     def _view(self, principal: Principal, path: str, cursor: Cursor) -> View:
         return View(self._metadata, principal, path, partial(self._grant_logs.since, cursor))
 
-    async def read(self, principal: Principal, path: str, cursor: Cursor, limit: int = MAX_CHANGES) -> FeedPage:
+    async def read(
+        self,
+        principal: Principal,
+        path: str,
+        cursor: Cursor,
+        limit: int = MAX_CHANGES,
+        only: ChangeFilter = NO_FILTER,
+    ) -> FeedPage:
         """
         Return the changes at and below a path that follow a cursor and that the principal may see.
 
@@ -107,7 +115,7 @@ class ChangeFeed:
             for entry in entries:
                 if not view.is_concerned(entry.value):
                     continue
-                if (event := await view.event(entry)) is not None:
+                if (event := await view.event(entry)) is not None and only.admits(event):
                     events.append(event)
                 if len(events) >= limit or view.lookups >= MAX_LOOKUPS:
                     return FeedPage(events, cursor_of(entry), entry is not entries[-1] or len(entries) == batch)
@@ -125,6 +133,7 @@ class ChangeFeed:
         cursor: Cursor,
         seconds: float,
         limit: int = MAX_CHANGES,
+        only: ChangeFilter = NO_FILTER,
     ) -> FeedPage:
         """
         Like :meth:`read`, but wait up to ``seconds`` if the reader is at the end of the feed and has no change.
@@ -133,7 +142,7 @@ class ChangeFeed:
         """
         deadline = self._clock.seconds() + seconds
         while True:
-            page = await self.read(await principal(), path, cursor, limit)
+            page = await self.read(await principal(), path, cursor, limit, only)
             remaining = deadline - self._clock.seconds()
             if page.events or page.more or remaining <= 0 or self._tail.is_stopped:
                 return page

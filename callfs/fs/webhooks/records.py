@@ -2,6 +2,7 @@
 
 import msgspec
 
+from callfs.fs.changes.filters import NO_FILTER, ChangeFilter
 from callfs.metadata.commands import WriteRecords
 from callfs.metadata.records import DropRecords, RecordKind, SetRecord
 from callfs.model import ROOT_USER, Principal
@@ -26,6 +27,7 @@ class Hook(msgspec.Struct, frozen=True, kw_only=True):
     created_at: int
     is_disabled: bool = False
     revision: int = 0
+    only: ChangeFilter = NO_FILTER
 
 
 class Progress(msgspec.Struct, frozen=True):

@@ -10,6 +10,7 @@ from twisted.logger import Logger
 
 from callfs.errors import BadRequest, Conflict, CursorExpired, NotFound
 from callfs.fs.changes.feed import ChangeFeed
+from callfs.fs.changes.filters import NO_FILTER, ChangeFilter
 from callfs.fs.changes.view import Event
 from callfs.fs.feed_entries import Cursor, latest_cursor
 from callfs.fs.webhooks.records import HOOKS, PROGRESS, READER, Hook, Progress, write
@@ -69,7 +70,9 @@ class Webhooks:
         self._token_bytes = token_bytes
         self._on_change = on_change
 
-    async def add(self, principal: Principal, url: str, path: str) -> tuple[HookStatus, str]:
+    async def add(
+        self, principal: Principal, url: str, path: str, only: ChangeFilter = NO_FILTER
+    ) -> tuple[HookStatus, str]:
         """
         Add a webhook for all later changes, and return it with its signing secret.
 
@@ -79,8 +82,8 @@ class Webhooks:
         """
         if has_wildcards(path) and await self._metadata.get(path) is None:
             raise BadRequest(
-                f"a webhook takes a path, not a pattern, and {path} does not exist; specify a directory and filter "
-                "in the receiver, or create the entry first if that is its name"
+                f"a webhook takes a path, not a pattern, and {path} does not exist; specify a directory and a name "
+                "pattern, or create the entry first if that is its name"
             )
         await self._sender.check(url)
         if len(await HOOKS.read_page(self._metadata)) >= MAX_HOOKS:
@@ -93,6 +96,7 @@ class Webhooks:
             fingerprint=fingerprint(masters[0]),
             created_by=principal.user,
             created_at=self._now(),
+            only=only,
         )
         progress = Progress(str(await latest_cursor(self._metadata)))
         await self._metadata.apply(
@@ -146,7 +150,7 @@ class Webhooks:
                 "the failed message is a reset, which tells the receiver that it has missed changes; make the "
                 "receiver accept it, or remove the webhook and add it again"
             )
-        event = await self._next_event(hook.path, Cursor.parse(progress.value.cursor))
+        event = await self._next_event(hook, Cursor.parse(progress.value.cursor))
         kind, path, cursor = event.kind, event.path, event.cursor
         skipped = progress.value.advanced_to(str(cursor))
         writes = stored.replace(replace(hook, revision=hook.revision + 1)), progress.replace(skipped)
@@ -164,11 +168,11 @@ class Webhooks:
         self._on_change()
         return kind, path, progress.value.error
 
-    async def _next_event(self, path: str, cursor: Cursor) -> Event:
+    async def _next_event(self, hook: Hook, cursor: Cursor) -> Event:
         with suppress(CursorExpired):
-            page = await self._feed.read(READER, path, cursor)
+            page = await self._feed.read(READER, hook.path, cursor, only=hook.only)
             while page.more and not page.events:
-                page = await self._feed.read(READER, path, page.cursor)
+                page = await self._feed.read(READER, hook.path, page.cursor, only=hook.only)
             if page.events:
                 return page.events[0]
         raise Conflict("the failed message has left the change feed; `callfs webhook enable` sends a reset instead")
@@ -192,15 +196,15 @@ class Webhooks:
             return HookStatus(hook, 1)  # a reset
         progress = stored.value
         try:
-            backlog = await self._count(hook.path, Cursor.parse(progress.cursor)) + (progress.reset_at is not None)
+            backlog = await self._count(hook, Cursor.parse(progress.cursor)) + (progress.reset_at is not None)
         except CursorExpired:
             backlog = 1
         return HookStatus(hook, backlog, progress.error, progress.delivered_at)
 
-    async def _count(self, path: str, cursor: Cursor) -> int:
+    async def _count(self, hook: Hook, cursor: Cursor) -> int:
         count = 0
         for _ in range(_COUNTED_PAGES):
-            page = await self._feed.read(READER, path, cursor)
+            page = await self._feed.read(READER, hook.path, cursor, only=hook.only)
             count, cursor = count + len(page.events), page.cursor
             if not page.more:
                 return count

@@ -9,6 +9,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 
 from callfs.errors import BadRequest, CursorExpired, ServiceUnavailable
 from callfs.fs.changes.feed import MAX_CHANGES
+from callfs.fs.changes.filters import KINDS, ChangeFilter
 from callfs.fs.feed_entries import Cursor
 from callfs.fs.filesystem import Filesystem
 from callfs.model import Principal
@@ -37,6 +38,13 @@ _RESCAN = Parameter(
     "the cursors.",
     bool,
 )
+_KIND = Parameter("kind", f"Only these comma-separated kinds: {', '.join(KINDS)}. A rescan is always included.")
+_NAME = Parameter(
+    "name",
+    "Only entries whose name, or former name, matches this pattern, as in a search. Rescans, and the moves and "
+    "deletions of directories, can affect such entries and match any pattern.",
+)
+_PARAMETERS = (_CURSOR, _WAIT, _LIMIT, _RESCAN, _KIND, _NAME)
 _SECONDS = re.compile(r"[0-9]{1,3}(\.[0-9]{1,20})?")
 
 FeedKind = Literal["created", "modified", "attributes", "moved", "deleted", "rescan"]
@@ -101,9 +109,7 @@ class ChangeResource:
         self._authenticate = authenticate
         self._is_start_recorded = is_start_recorded
 
-    @route(
-        router, "/v1/changes/{path}", parameters=(_CURSOR, _WAIT, _LIMIT, _RESCAN), long_poll=True, is_listing=True
-    )
+    @route(router, "/v1/changes/{path}", parameters=_PARAMETERS, long_poll=True, is_listing=True)
     @Operation("listChanges", "changes", errors=(400, 403, 410))
     async def read(self, request: Request) -> FeedPage:
         """
@@ -161,9 +167,11 @@ class ChangeResource:
 
     async def _page(self, request: Request, cursor: Cursor | None, seconds: float, suffix: str) -> FeedPage:
         limit, authorization = _LIMIT.of(request), request.header("authorization")
+        kinds = _KIND.of(request)
+        only = ChangeFilter.parse(() if kinds is None else kinds.split(","), _NAME.of(request))
         cursor = cursor or await self._feed.present(request.principal, request.path)
         page = await self._feed.poll(
-            lambda: self._authenticate(authorization), request.path, cursor, seconds, limit
+            lambda: self._authenticate(authorization), request.path, cursor, seconds, limit, only
         )
         changes = [
             FeedChange(**each.fields(rfc3339) | {"cursor": f"{each.cursor}{suffix}"}) for each in page.events

@@ -6,6 +6,7 @@ from klein import Klein
 from msgspec import Struct
 from msgspec.structs import asdict
 
+from callfs.fs.changes.filters import ChangeFilter
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.webhooks.registry import HookStatus
 from callfs.fs.webhooks.sender import MAX_URL_LENGTH
@@ -22,17 +23,25 @@ _WEBHOOK = "/v1/webhooks/{id}"
 
 
 class WebhookOrder(JsonBody, frozen=True):
-    """:param url: an http or https URL."""
+    """
+    :param url: an http or https URL.
+    :param kinds: send only these kinds of change, as with the parameter kind of /v1/changes.
+    :param name: send only the changes of entries with such a name, as with the parameter name of /v1/changes.
+    """
 
     max_bytes = 32 * 1024
 
     url: Annotated[str, documented(maxLength=MAX_URL_LENGTH)]
     path: str = ROOT
+    kinds: list[str] = []
+    name: str | None = None
 
 
 class Webhook(Struct):
     """
     :param url: the receiver's URL, with any password masked.
+    :param kinds: the kinds of change that are sent, or none for all.
+    :param name: the pattern for the names whose changes are sent, if any.
     :param backlog: the number of undelivered changes. A large number is an upper bound.
     :param last_error: why the last attempt failed, if it did.
     :param last_delivered_at: when the receiver last accepted a message other than a test, if that is known.
@@ -41,6 +50,8 @@ class Webhook(Struct):
     id: str
     url: str
     path: str
+    kinds: list[str]
+    name: str | None
     created_by: str
     created_at: DateTime
     state: Literal["active", "failing", "disabled"]
@@ -103,7 +114,8 @@ class WebhookResource:
         All later changes at and below the path are posted to the URL.
         """
         request.audit.path = path = canonical(body.path)
-        status, secret = await self._webhooks.add(request.principal, body.url, path)
+        only = ChangeFilter.parse(body.kinds, body.name)
+        status, secret = await self._webhooks.add(request.principal, body.url, path, only)
         return NewWebhook(**asdict(_describe(status)), secret=secret)
 
     @route(router, "/v1/webhooks", access=Access.ADMIN, action=_MANAGE)
@@ -160,6 +172,8 @@ def _describe(status: HookStatus) -> Webhook:
         id=hook.id,
         url=without_password(hook.url),
         path=hook.path,
+        kinds=list(hook.only.kinds),
+        name=hook.only.name,
         created_by=hook.created_by,
         created_at=rfc3339(hook.created_at),
         state="disabled" if hook.is_disabled else "active" if status.error is None else "failing",

@@ -10,10 +10,9 @@ from callfs.errors import BadRequest
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.search import Criteria
 from callfs.metadata import user_attributes
-from callfs.metadata.name_patterns import NamePattern, terms_in, words_in
+from callfs.metadata.name_patterns import parse_name_pattern, terms_in, words_in
 from callfs.model import Inode, InodeType, Principal
 from callfs.paths import MAX_SEGMENT_BYTES
-from callfs.patterns import InvalidPattern
 from callfs.permissions import may_read_entry
 from callfs.web.messages import Request
 from callfs.web.parameters import parse_time
@@ -114,15 +113,8 @@ def _criteria(request: Request) -> Criteria:
     for unknown in request.parameters.keys() - _NAMES:
         raise BadRequest(f"a search has no query parameter '{unknown[:64]}'; it takes {', '.join(_NAMES)}")
     name, kind = _NAME.of(request), _TYPE.of(request)
-    if name is not None and (not 0 < len(name) <= MAX_SEGMENT_BYTES or "/" in name):
-        raise BadRequest(
-            f"name must be a pattern of 1 to {MAX_SEGMENT_BYTES} characters without '/', such as *.jpg"
-        )
-    try:
-        if name is not None:
-            NamePattern(name)
-    except InvalidPattern as error:
-        raise BadRequest(f"name is not a valid pattern: {error}") from error
+    if name is not None:
+        parse_name_pattern(name)
     ignore_accents = bool(_IGNORE_ACCENTS.of(request))
     if ignore_accents and name is None:
         raise BadRequest("ignore_accents applies only to name; add a pattern such as name=*resume*")

@@ -7,10 +7,11 @@ import { dateText, numberText, sentence } from "../common/format.js";
 import { useLoad } from "../common/hooks.js";
 import { html, useState } from "../common/preact.js";
 import { notify } from "../common/toasts.js";
-import { Action, Field, Loaded, Table } from "../common/widgets.js";
+import { Action, Check, Field, Loaded, Table } from "../common/widgets.js";
 import { Badge, Heading, showSecret, usePolling } from "./widgets.js";
 
 const REFRESH_MS = 5000;
+const KINDS = [["created", "Created"], ["modified", "Modified"], ["attributes", "Attributes changed"], ["moved", "Moved"], ["deleted", "Deleted"]];
 const TONES = { active: "good", failing: "caution", disabled: "bad" };
 
 /** Return the tone, name and reason of a webhook's one current state. A failed test counts until the next delivery. */
@@ -22,6 +23,8 @@ function stateOf(hook, failedTest, isFolderMissing) {
   if (isFolderMissing) return ["caution", "No folder", `${hook.path} does not exist`];
   return [TONES.active, "Active"];
 }
+
+const filtersText = ({ name, kinds }) => (name ? ` to ${name}` : "") + (kinds.length ? ` (${kinds.join(", ")})` : "");
 
 function State({ hook, failedTest }) {
   // Creating, moving or deleting the folder causes a delivery.
@@ -43,10 +46,17 @@ export function Webhooks() {
     const fields = html`
       <${Field} name="url" label="URL" type="url" placeholder="https://" required />
       <${Field} name="path" label="Folder" initial="/" hint="Changes in this folder and below it are sent." required />
+      <${Field} name="name" label="Names" placeholder="All" hint="A pattern such as *.mp4. Moved and deleted folders are always sent." />
+      <fieldset class="admin-choices">
+        <legend>Changes</legend>
+        ${KINDS.map(([kind, label]) => html`<${Check} name=${kind} label=${label} initial />`)}
+      </fieldset>
     `;
     async function submit(values) {
+      const kinds = KINDS.map(([kind]) => kind).filter((kind) => values[kind]);
+      if (!kinds.length) throw new Error("Choose at least one kind of change.");
       await confirmFolder(values.path.replace(/^\/*/, "/"), "The webhook sends nothing");
-      return call("POST", "webhooks", values);
+      return call("POST", "webhooks", { url: values.url, path: values.path, name: values.name || null, kinds: kinds.length < KINDS.length ? kinds : [] });
     }
     const hook = await showForm("Add a webhook", fields, { label: "Add", submit });
     if (!hook) return;
@@ -76,7 +86,7 @@ export function Webhooks() {
     <${Action} class="danger" run=${() => remove(hook)}>Delete<//>
   `;
   const columns = [
-    ["URL", (hook) => html`${hook.url}<small>Changes in ${hook.path}</small>`],
+    ["URL", (hook) => html`${hook.url}<small>Changes in ${hook.path}${filtersText(hook)}</small>`],
     ["State", (hook) => html`<${State} hook=${hook} failedTest=${failedTests[hook.id]} />`],
     ["Backlog", (hook) => numberText(hook.backlog)],
     ["", actions],
