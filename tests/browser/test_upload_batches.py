@@ -388,7 +388,7 @@ def test_resume_on_a_link_asks_before_it_sends_other_versions(blank, admin, home
     allow(blank)
     button(blank, "Resume").click()
     wait_for(blank, lambda: questions)
-    assert "other versions of 1 missing file, such as card/DCIM/001.jpg" in questions[0]
+    assert questions[0].startswith("card/DCIM/001.jpg has changed since the upload began.")
     expect(blank.locator("#state")).to_contain_text("10 files sent." if agrees else "10 may be missing")
     assert tree(admin, home) == {f"card/{name}": data for name, data in contents(card).items() if agrees}
 
@@ -434,7 +434,9 @@ def test_the_wrong_card_does_not_continue_an_upload(gated, admin, home, card, ot
     wait_until_held(gated)
     gated.reload()
     choose_again(gated, other_card)
-    expect(dialog(gated)).to_contain_text("other versions of 10 missing files")
+    expect(dialog(gated)).to_contain_text(".jpg and 9 other files have changed since the upload began")
+    expect(button(dialog(gated), "Upload the changed files")).to_be_visible()
+    expect(panel(gated)).to_contain_text("Waiting for your answer")
     button(dialog(gated), "Cancel").click()
     choose_again(gated, card)
     finish(gated)

@@ -178,6 +178,20 @@ def test_upload_resumes_after_an_outage(blank, daemon, alice, home, tmp_path):
         line.down()
 
 
+def test_the_panel_stops_waiting_when_bytes_flow_again(page, tmp_path):
+    """A chunk can take minutes, so the panel must not wait for its response."""
+    (tmp_path / "film").write_bytes(TWO_SMALL_CHUNKS)
+    page.evaluate("() => { window.held = []; XMLHttpRequest.prototype.send = function () { held.push(this); }; }")
+    page.set_input_files("#pick-files", str(tmp_path / "film"))
+    wait_for(page, lambda: page.evaluate("held.length") == 1)
+    page.evaluate("held[0].dispatchEvent(new ProgressEvent('error'))")
+    wait_for(page, lambda: page.evaluate("held.length") == 2)
+    expect(page.locator("#uploads")).to_contain_text("Waiting for the connection")
+    page.evaluate("held[1].upload.dispatchEvent(new ProgressEvent('progress', { loaded: 1000 }))")
+    expect(page.locator("#uploads")).to_contain_text("Uploading 1 file")
+    page.on("dialog", lambda dialog: dialog.accept())
+
+
 def test_round_trip(blank, daemon, nobody, home, folder, tmp_path):
     """A folder is uploaded despite two outages, shared, and downloaded with ``callfs sync``."""
     (folder / "film.mp4").write_bytes(TWO_SMALL_CHUNKS)
@@ -265,6 +279,7 @@ def test_pause_and_reload(page, alice, home, tmp_path):
     page.on("dialog", lambda dialog: dialog.accept())
     page.reload()
     page.wait_for_selector("text=was interrupted")
+    expect(page.locator("#uploads p.hint")).to_contain_text("5.2 MB of 8.2 MB")
     page.unroute("**/v1/uploads/*")
     page.on("request", lambda request: offsets.append(request.headers.get("upload-offset", "")))
     page.set_input_files("#uploads input", str(film))

@@ -14,6 +14,7 @@ import { matchesSums, SourceChanged } from "./digests.js";
  * @property {number} [lastModified]
  * @property {string[]} sums The checksums of the leading blocks. They cover all content that the server may have.
  * @property {string} [upload] The URL or ID of its unfinished upload in chunks.
+ * @property {number} [confirmed] The bytes of that upload that the server has confirmed.
  * @property {number} [number] The number in its name, once the user has chosen "Keep both".
  * @property {boolean} [isPrivate] Whether it is kept beside a private file, and so must be private too.
  * @property {string} [problem] The reason why it failed, without its name.
@@ -28,7 +29,6 @@ import { matchesSums, SourceChanged } from "./digests.js";
  * @property {boolean} [replace]
  * @property {boolean} [tried] Whether a request may have stored it although no response said so.
  * @property {number} [sent] The bytes sent.
- * @property {number} [confirmed] The bytes that the server has confirmed.
  * @property {AbortController} [stop] Aborts it while it is running.
  *
  * @typedef {Record & Progress & {batch: Batch}} Item
@@ -114,6 +114,20 @@ export class Batch {
   /** The number of items that are neither on the server nor skipped by the user. */
   get missing() {
     return this.counts.waiting + this.counts.conflict + this.counts.failed;
+  }
+
+  /**
+   * Return the bytes of the stored items, and those sent so far of the others.
+   * @param {Set<Item>} running
+   */
+  sentBytes(running) {
+    let sent = this.storedBytes;
+    for (const item of this.items.values()) {
+      if (item.state === "stored" || item.state === "skipped") continue;
+      const kept = item.upload ? (item.confirmed ?? 0) : 0;
+      sent += running.has(item) ? Math.max(kept, item.sent ?? 0) : kept;
+    }
+    return sent;
   }
 
   get isFinished() {
@@ -211,6 +225,6 @@ export class Batch {
  * @param {Item} item
  * @returns {Record}
  */
-export function recordOf({ source, path, state, isFolder, size, lastModified, sums, upload, number, isPrivate, problem }) {
-  return { source, path, state, isFolder, size, lastModified, sums, upload, number, isPrivate, problem };
+export function recordOf({ source, path, state, isFolder, size, lastModified, sums, upload, confirmed, number, isPrivate, problem }) {
+  return { source, path, state, isFolder, size, lastModified, sums, upload, confirmed, number, isPrivate, problem };
 }

@@ -91,7 +91,7 @@ async function sendWhole(item, file, url, attempt) {
   for (;;) {
     const id = await idOf(item);
     try {
-      return await transmit("PUT", `${url}&upload=${encodeURIComponent(id)}`, typeOf(item), attempt.signal, file, (bytes) => { item.sent = bytes; });
+      return await transmit("PUT", `${url}&upload=${encodeURIComponent(id)}`, typeOf(item), attempt.signal, file, attempt.report);
     } catch (/** @type {any} */ error) {
       if (!isUploadUnknown(error) || item.tried) throw error;
       // The file had arrived, but is gone.
@@ -144,7 +144,7 @@ async function sendChunks(item, file, url, attempt) {
       await attempt.save();
       const headers = { "Content-Type": "application/offset+octet-stream", "Upload-Offset": `${start}` };
       const chunk = file.slice(start, start + CHUNK_BYTES);
-      progress = await (chunk.size ? transmit("PATCH", target(), headers, signal, chunk, (bytes) => { item.sent = start + bytes; }) : finish());
+      progress = await (chunk.size ? transmit("PATCH", target(), headers, signal, chunk, (bytes) => attempt.report(start + bytes)) : finish());
     }
   } catch (/** @type {any} */ error) {
     // The last request needs the space a second time. Without it, the server deletes the chunks.

@@ -32,7 +32,12 @@ function update() {
   }, RENDER_DELAY_MS);
 }
 
-export const uploads = new Uploads({ send, discard, prepare, absent }, update, (text) => confirm("Continue with different files?", text, "Continue"));
+function confirmChanged(text, count) {
+  const action = count === 1 ? "Upload the changed file" : "Upload the changed files";
+  return confirm(`${action}?`, text, action);
+}
+
+export const uploads = new Uploads({ send, discard, prepare, absent }, update, confirmChanged);
 const { queue } = uploads;
 setInterval(() => uploads.busy && update(), 500);
 addEventListener("beforeunload", (event) => uploads.busy && event.preventDefault());
@@ -188,7 +193,7 @@ function Conflicts({ conflicts }) {
 function stateOf({ files, missing, failed, conflict, skipped }) {
   const { paused, offline, isServerBusy } = queue;
   if (uploads.busy) {
-    if (!queue.busy) return "Reading the files…";
+    if (!queue.busy) return uploads.isAsking ? "Waiting for your answer" : "Reading the files…";
     if (isServerBusy) return paused ? "Paused: the server is busy" : "The server is busy. Waiting…";
     if (paused) return "Paused";
     if (offline) return "Waiting for the connection…";
@@ -211,8 +216,8 @@ function useSpeed(sent, isSending) {
   return now > since ? Math.max((sent - before) / (now - since), 0) * 1000 : 0;
 }
 
-function Progress({ totals: { files, stored, bytes, storedBytes } }) {
-  const sent = [...queue.running].reduce((sum, item) => sum + (item.state === "stored" ? 0 : (item.sent ?? 0)), storedBytes);
+function Progress({ totals: { files, stored, bytes } }) {
+  const sent = [...uploads.batches, ...uploads.interrupted].reduce((sum, batch) => sum + batch.sentBytes(queue.running), 0);
   const speed = useSpeed(sent, queue.running.size > 0 && !queue.offline && !queue.isServerBusy);
   const parts = [`${numberText(stored)} of ${numberText(files)}`, `${sizeText(sent)} of ${sizeText(bytes)}`];
   if (speed) parts.push(`${sizeText(speed)}/s, ${durationText((bytes - sent) / speed)} left`);

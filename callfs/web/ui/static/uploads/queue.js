@@ -14,6 +14,7 @@ import { BLOCK_BYTES, blockSum, matchesSums, read, SourceChanged } from "./diges
  * @property {AbortSignal} signal
  * @property {(end: number) => Promise<void>} noteSums Call it before sending the bytes up to `end`.
  * @property {() => Promise<void>} save Saves the item. Call it before sending a chunk.
+ * @property {(sent: number) => void} report Call it when more bytes have been sent.
  * @property {(offset: number) => void} confirm Call it when the server has stored a chunk.
  *
  * The receiver of uploads: a user's folders, or a link.
@@ -216,6 +217,10 @@ export class Queue {
         batch.dirty.add(item);
         await this.observer.save(batch);
         signal.throwIfAborted();
+      },
+      report: (sent) => {
+        item.sent = sent;
+        this.offline = false;
       },
       confirm: (offset) => {
         item.sent = item.confirmed = offset;

@@ -95,11 +95,10 @@ async function conditionsOf(item, attempt) {
 }
 
 async function sendWhole(item, attempt) {
-  const { signal, noteSums } = attempt;
   const { file, path, replace } = item;
   const headers = { ...(await conditionsOf(item, attempt)), "X-CallFS-Set-MTime": new Date(file.lastModified).toISOString() };
-  await noteSums(file.size);
-  await transmit(item, signal, "PUT", urlOf(path), replace ? headers : { ...headers, "If-None-Match": "*" }, 0, file);
+  await attempt.noteSums(file.size);
+  await transmit(attempt, "PUT", urlOf(path), replace ? headers : { ...headers, "If-None-Match": "*" }, 0, file);
 }
 
 async function sendInChunks(item, attempt) {
@@ -111,12 +110,12 @@ async function sendInChunks(item, attempt) {
     offset = 0;
   }
   while (offset < item.size) {
-    item.sent = offset;
+    item.sent = item.confirmed = offset;
     await attempt.noteSums(offset + CHUNK_BYTES);
     await attempt.save();
     const headers = { "Content-Type": "application/offset+octet-stream", "Upload-Offset": offset };
     try {
-      const done = await transmit(item, signal, "PATCH", item.upload, headers, offset, item.file.slice(offset, offset + CHUNK_BYTES));
+      const done = await transmit(attempt, "PATCH", item.upload, headers, offset, item.file.slice(offset, offset + CHUNK_BYTES));
       offset = Number(done.getResponseHeader("Upload-Offset"));
       attempt.confirm(offset);
     } catch (error) {
@@ -161,7 +160,7 @@ async function isSame(existing, { file }, signal) {
 }
 
 /** Send bytes with XMLHttpRequest, because fetch does not report upload progress. */
-function transmit(item, signal, method, url, headers, start, bytes) {
+function transmit({ signal, report }, method, url, headers, start, bytes) {
   return new Promise((resolve, reject) => {
     signal.throwIfAborted();
     const key = credential.value;
@@ -170,7 +169,7 @@ function transmit(item, signal, method, url, headers, start, bytes) {
     for (const [name, value] of Object.entries({ ...authorization(), ...headers })) {
       xhr.setRequestHeader(name, value);
     }
-    xhr.upload.onprogress = (event) => (item.sent = start + event.loaded);
+    xhr.upload.onprogress = (event) => report(start + event.loaded);
     xhr.onload = () =>
       xhr.status < 300 ? resolve(xhr) : reject(failure(xhr.status, xhr.responseText, key, (name) => xhr.getResponseHeader(name)));
     xhr.onerror = xhr.onabort = () => reject(new ApiError(0, "", "The connection was lost."));

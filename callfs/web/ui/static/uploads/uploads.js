@@ -14,10 +14,12 @@ import * as tabs from "./tabs.js";
 const SAVE_DELAY_MS = 500;
 const IN_OTHER_TAB = "Another tab is working on this upload.";
 
-/** @type {(rivals: import("./sources.js").Entry[]) => string} */
-const warningOf = (rivals) =>
-  `This choice has other versions of ${countText(rivals.length, "missing file")}, such as ${rivals[0].source}. ` +
-  "If you continue, the earlier versions are not uploaded. If this is another card or folder, cancel.";
+/** @param {import("./sources.js").Entry[]} rivals */
+function warningOf([{ source }, ...others]) {
+  const subject = others.length ? `${source} and ${countText(others.length, "other file")} have` : `${source} has`;
+  const earlier = others.length ? "versions are" : "version is";
+  return `${subject} changed since the upload began. If you continue, the earlier ${earlier} not uploaded. If this is another card or folder, cancel.`;
+}
 
 export class Uploads {
   /** @type {Batch[]} The batches that this tab is sending or has sent. */
@@ -28,6 +30,8 @@ export class Uploads {
   elsewhere = new Set();
   /** Whether the browser has refused to save a batch. */
   isForgetful = false;
+  /** Whether the user is being asked about changed files. */
+  isAsking = false;
   /** @type {string | undefined} */
   #owner;
   /** The number of choices that are being read. */
@@ -40,7 +44,7 @@ export class Uploads {
   /**
    * @param {import("./queue.js").Target} target
    * @param {() => void} changed It is called when the state changes.
-   * @param {(text: string) => boolean | Promise<boolean>} confirm Asks whether other files may replace missing ones.
+   * @param {(text: string, count: number) => boolean | Promise<boolean>} confirm Asks whether other files may replace missing ones.
    */
   constructor(target, changed, confirm) {
     this.confirm = confirm;
@@ -63,10 +67,10 @@ export class Uploads {
 
   /** The sums over all batches. */
   get totals() {
-    const totals = { files: 0, bytes: 0, storedBytes: 0, missing: 0, stored: 0, failed: 0, conflict: 0, skipped: 0 };
+    const totals = { files: 0, bytes: 0, missing: 0, stored: 0, failed: 0, conflict: 0, skipped: 0 };
     for (const batch of [...this.batches, ...this.interrupted]) {
       totals.files += batch.items.size;
-      for (const name of /** @type {const} */ (["bytes", "storedBytes", "missing"])) totals[name] += batch[name];
+      for (const name of /** @type {const} */ (["bytes", "missing"])) totals[name] += batch[name];
       for (const state of /** @type {const} */ (["stored", "failed", "conflict", "skipped"])) totals[state] += batch.counts[state];
     }
     return totals;
@@ -165,12 +169,23 @@ export class Uploads {
     return this.#read(choosing ?? reopened(batch.header.handles ?? []), async (choice, _, check) => {
       const rivals = await batch.rivalsIn(choice);
       check();
-      if (rivals.length && !(await this.confirm(warningOf(rivals)))) return;
+      if (rivals.length && !(await this.#mayReplace(rivals))) return;
       if (batch.overlaps(choice) || (!choosing && !batch.withoutFile().length)) return this.#start(await this.#take(batch), choice, check);
       if (choosing) throw new Error("These are not the files of this upload. Choose the same files or folder as before.");
       batch.header.handles = undefined;
       throw new Error("The files are not available. Connect their card or drive, and choose them again.");
     });
+  }
+
+  /** @param {import("./sources.js").Entry[]} rivals */
+  async #mayReplace(rivals) {
+    this.isAsking = true;
+    this.changed();
+    try {
+      return await this.confirm(warningOf(rivals), rivals.length);
+    } finally {
+      this.isAsking = false;
+    }
   }
 
   /** @type {(choosing: Choice | Promise<Choice>, job: (choice: Choice, owner: string, check: () => void) => Promise<void>) => Promise<void>} */
