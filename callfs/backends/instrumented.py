@@ -18,6 +18,7 @@ from callfs.backends.interfaces import (
 from callfs.backends.labels import ILabelingBackend
 from callfs.runtime.deferreds import is_settled
 from callfs.runtime.interface_proxies import make_proxy
+from callfs.telemetry.waits import Cause, counted
 
 Observe = Callable[[str, str, float], None]
 """Callback that receives the backend name, the operation and its duration in seconds, on success and on failure."""
@@ -48,7 +49,7 @@ def instrumented_backend(backend: IBlobBackend, observe: Observe, now_seconds: C
         if is_settled(deferred):
             observe(backend_name, operation, now_seconds() - started)
         else:
-            deferred.addBoth(record, operation, started)
+            counted(Cause.STORAGE, deferred).addBoth(record, operation, started)
         return deferred.addCallback(instrumented_blob) if name == "stage" else deferred
 
     def record[T](result: T, operation: str, started: float) -> T:

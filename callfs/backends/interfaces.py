@@ -18,6 +18,7 @@ from callfs.backends.sidecars import Checksums
 from callfs.errors import PeerUnavailable
 from callfs.model import ByteRange
 from callfs.runtime.downloads import Suspension
+from callfs.telemetry.waits import Cause, waiting_for
 
 
 class Reservation(enum.Enum):
@@ -173,7 +174,8 @@ class ILazyReader(IBlobReader):
 async def prepare_read(reader: IBlobReader, offset: int, length: int) -> None:
     """Announce the range that will be read from any reader. See :meth:`ILazyReader.prepare`."""
     if ILazyReader.providedBy(reader):
-        await reader.prepare(offset, length)
+        with waiting_for(Cause.STORAGE):
+            await reader.prepare(offset, length)
 
 
 class ISuspendableReader(IBlobReader):

@@ -47,5 +47,6 @@ def add_sftp_listener(
         max_file_bytes=config.server.max_upload_bytes,
         shutdown_seconds=config.server.shutdown_timeout,
         disk_space=disk_space,
+        slow_request_seconds=lambda: site.settings.slow_request_seconds,
     )
     return site.add_protocol(partial(Connection, server))

@@ -20,6 +20,7 @@ from callfs.runtime.deferreds import is_settled
 from callfs.runtime.failure_log import log_failed
 from callfs.runtime.fair_queue import Queues
 from callfs.storage.context import MICROSECONDS, StorageContext
+from callfs.telemetry.waits import Cause, counted
 
 _log = Logger()
 
@@ -126,9 +127,9 @@ class _Locks(AbstractAsyncContextManager[None]):
         context = self._context
         acquiring = context.locks.acquire(self._paths, context.settings.file_op_timeout_seconds)
         if self._requester is None or is_settled(acquiring):
-            self._leases = await acquiring
+            self._leases = await counted(Cause.LOCK, acquiring)
             return
-        self._leases = await self._requester.wait(acquiring)
+        self._leases = await self._requester.wait(acquiring, Cause.LOCK)
         if self._requester.is_abandoned:
             self._release(self._leases)
             raise requesters.ClientLeft

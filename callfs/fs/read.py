@@ -31,6 +31,7 @@ from callfs.storage.content.read import (
 from callfs.storage.content.stored_crc import crc_of
 from callfs.storage.context import StorageContext
 from callfs.storage.placement.rules import backend_type
+from callfs.telemetry.waits import Cause, waiting_for
 
 MAX_LOOKUP_ATTEMPTS = 8
 """Maximum number of consecutive times that a file may change between looking up its inode and opening its blob."""
@@ -159,7 +160,8 @@ async def open_with_retry(
             return OpenFile(inode, OnDemandReader(blob.size, partial(_open_range, context, inode, is_download)))
         try:
             source = _source(context, marked, is_download)
-            return OpenFile(inode, await open_blob(source, inode.path, blob, marked, crc=crc))
+            with waiting_for(Cause.STORAGE):
+                return OpenFile(inode, await open_blob(source, inode.path, blob, marked, crc=crc))
         except Unreadable as unreadable:
             failure = unreadable
         found = await find()

@@ -8,6 +8,8 @@ from twisted.internet.defer import Deferred
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.runtime.deferreds import is_settled
 from callfs.runtime.interface_proxies import make_proxy
+from callfs.telemetry import waits
+from callfs.telemetry.waits import Cause, counted
 
 _NOT_COUNTED = ("open", "close", "supports")
 
@@ -30,9 +32,11 @@ def instrumented_store(
         started_at = now_seconds()
         deferred = method(*args, **kwargs)
         if is_settled(deferred):
-            observe(operation, now_seconds() - started_at)
+            observe(operation, seconds := now_seconds() - started_at)
+            if (own_waits := waits.current()) is not None:
+                own_waits.note_blocked(Cause.METADATA, seconds)
             return deferred
-        return deferred.addBoth(on_finished, operation, started_at)
+        return counted(Cause.METADATA, deferred).addBoth(on_finished, operation, started_at)
 
     def on_finished[R](result: R, operation: str, started_at: float) -> R:
         observe(operation, now_seconds() - started_at)

@@ -7,7 +7,7 @@ CallFS uses coroutines internally, returns Deferreds at boundaries, and shields 
 import functools
 from collections.abc import Callable, Coroutine, Sequence
 from contextvars import copy_context
-from typing import Any
+from typing import Any, Self
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredList, DeferredLock, succeed
 from twisted.internet.interfaces import IReactorTime
@@ -16,6 +16,7 @@ from twisted.python.failure import Failure
 
 from callfs.errors import CallFSError
 from callfs.runtime.failure_log import log_failed
+from callfs.telemetry.waits import Cause, counted
 
 
 def returns_deferred[**P, T](function: Callable[P, Coroutine[Deferred[Any], Any, T]]) -> Callable[P, Deferred[T]]:
@@ -134,6 +135,10 @@ class Mutex(DeferredLock):
     """
 
     _releases = 0
+
+    def acquire(self) -> Deferred[Self]:
+        """Acquire the lock, and count any wait for the current request."""
+        return counted(Cause.LOCK, super().acquire())
 
     def release(self) -> None:
         """Release the lock. A release by a waiter that is being resumed is left to the outermost call."""

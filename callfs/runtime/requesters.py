@@ -22,6 +22,8 @@ from callfs.errors import ServerBusy
 from callfs.model import Principal
 from callfs.runtime.clock import TOLERANCE
 from callfs.runtime.deferreds import is_settled
+from callfs.telemetry import waits
+from callfs.telemetry.waits import Cause, counted
 
 PATIENCE_SECONDS = 1.0
 CHECK_SECONDS = 0.25
@@ -164,7 +166,7 @@ class Requester:
             await deferLater(self.clock, min(delay_seconds, _MAX_CLOSE_DELAY_SECONDS))
         self.check_present()
 
-    async def wait[T](self, waiting: Deferred[T]) -> T:
+    async def wait[T](self, waiting: Deferred[T], cause: Cause = Cause.TURN) -> T:
         """See :func:`queued`."""
         self.has_waited = True
         if not self._waits:
@@ -172,7 +174,7 @@ class Requester:
         wait = self.clock.seconds(), waiting
         self._waits += (wait,)
         try:
-            return await waiting
+            return await counted(cause, waiting)
         except CancelledError:
             if self._is_dropped:
                 raise ClientLeft from None
@@ -217,6 +219,7 @@ def origin() -> Requester | None:
 def detach() -> None:
     """Forget the requester in this coroutine. A background job calls this, because a request may start it."""
     _current.set(None)
+    waits.detach()
 
 
 async def outliving[T](work: Awaitable[T]) -> T:
@@ -260,5 +263,5 @@ async def queued[T](waiting: Deferred[T], requester: Requester | None) -> T:
     :raises ClientLeft: the request was dropped.
     """
     if requester is None or is_settled(waiting):
-        return await waiting
+        return await counted(Cause.TURN, waiting)
     return await requester.wait(waiting)

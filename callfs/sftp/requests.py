@@ -29,6 +29,7 @@ from callfs.sftp.packets import END, OK, OWNER_ID, Attributes, Malformed, Reader
 from callfs.sftp.server import Server
 from callfs.sftp.sign_in import Login
 from callfs.telemetry import tracing
+from callfs.telemetry.waits import Waits
 
 MAX_HANDLES = 256
 
@@ -55,8 +56,11 @@ _log = Logger()
 
 @dataclass
 class _OpenFile:
+    """An open file. The waits of all its requests add up, because it has one event."""
+
     handle: Handle
     opened_seconds: float
+    waits: Waits
     bytes_out: int = 0
     read_error: Exception | None = None
 
@@ -86,6 +90,9 @@ class Requests:
         self._open: dict[bytes, _OpenFile | _OpenDirectory] = {}
         self._numbers = count()
         self._home: str | None = None
+        self._waits = Waits(server.clock.seconds)
+        self._subject: str | None = None
+        """The first path of the request that is being handled."""
         self._unchecked_until = -math.inf
         self._is_openssh = b"OpenSSH" in client_version
         self._is_rclone = is_rclone(client_version.decode(errors="replace"))
@@ -120,6 +127,7 @@ class Requests:
         self._server.metrics.sftp_sessions(-1)
         for opened in self._open.values():
             if isinstance(opened, _OpenFile):
+                opened.waits.enter()
                 self._report_read(opened, CancelledError())
         await self._server.filesystem.handles.end(self._table)
 
@@ -143,6 +151,9 @@ class Requests:
             return packets.packet(
                 request_id, packets.status(Status.OP_UNSUPPORTED, "this request is not supported")
             )
+        seconds = self._server.clock.seconds
+        started, self._waits, self._subject, self._log.packet_id = seconds(), Waits(seconds), None, request_id
+        self._waits.enter()
         try:
             await self._refresh(uses_handle=kind in _ON_HANDLES)
             reply = await handler(self, request)
@@ -155,6 +166,7 @@ class Requests:
             reply = packets.failure(InternalError(f"internal error; the log has it as {self._log.session_id}"))
         while self._noting_failures:
             await self._noting_failures.pop()
+        self._log.report_if_slow(Type(kind).name, self._subject, started)
         return packets.packet(request_id, reply)
 
     async def _refresh(self, uses_handle: bool) -> None:
@@ -184,7 +196,9 @@ class Requests:
         return packets.packet(packets.VERSION, (Type.VERSION, b"".join(offered)))
 
     def _path(self, request: Reader) -> str:
-        return packets.resolve(request.string(), self._home or paths.ROOT)
+        path = packets.resolve(request.string(), self._home or paths.ROOT)
+        self._subject = self._subject or path
+        return path
 
     # Handles.
 
@@ -200,7 +214,10 @@ class Requests:
     def _opened(self, name: bytes) -> _OpenFile | _OpenDirectory:
         if name not in self._open:
             raise BadRequest("this handle is not open")
-        return self._open[name]
+        if isinstance(opened := self._open[name], _OpenFile):
+            opened.waits.enter()
+        self._subject = opened.handle.file.path if isinstance(opened, _OpenFile) else opened.path
+        return opened
 
     def _file(self, request: Reader) -> _OpenFile:
         if not isinstance(opened := self._opened(request.string()), _OpenFile):
@@ -229,9 +246,9 @@ class Requests:
             handle = await self._table.open(path, mode, attributes.mode)
         except CallFSError as error:
             is_change = bool(mode & (OpenMode.WRITE | OpenMode.CREATE))
-            self._log.report("WRITE" if is_change else "READ", error, path if is_change else None)
+            self._log.report("WRITE" if is_change else "READ", error, path)
             raise
-        return self._register(_OpenFile(handle, self._server.clock.seconds()))
+        return self._register(_OpenFile(handle, self._server.clock.seconds(), self._waits))
 
     async def _read(self, request: Reader) -> Reply:
         opened, offset, length = self._file(request), request.integer(8), request.integer()
@@ -262,13 +279,15 @@ class Requests:
     def _report_read(self, opened: _OpenFile, error: Exception | None = None) -> None:
         if opened.bytes_out or not opened.handle.is_writable:
             error = opened.read_error or error
-            self._log.report("READ", error, bytes_out=opened.bytes_out, started=opened.opened_seconds)
+            self._log.report(
+                "READ", error, opened.handle.file.path, bytes_out=opened.bytes_out, started=opened.opened_seconds
+            )
 
     # Directories.
 
     async def _open_directory(self, request: Reader) -> Reply:
         path = self._path(request)
-        with self._log.operation("LIST"):
+        with self._log.operation("LIST", path):
             self._check_room()
             pages = self._table.list(path, _PAGE_ENTRIES, is_mount=self._is_openssh)
             first, itself = await anext(pages), await self._table.stat(path)

@@ -51,6 +51,7 @@ class Server:
     :param is_ready: returns whether the node has started.
     :param max_file_bytes: ``server.max_upload_bytes``.
     :param shutdown_seconds: ``server.shutdown_timeout``.
+    :param slow_request_seconds: returns ``log.slow_request``, which a reload can change.
     :param logged_offers: limits the events about refused offers from each address.
     :param all_logged_offers: limits their total.
     """
@@ -69,6 +70,7 @@ class Server:
     max_file_bytes: int
     shutdown_seconds: float
     disk_space: Callable[[], tuple[int, int] | None]
+    slow_request_seconds: Callable[[], float]
     signing_in: Limit = field(default_factory=Limit)
     connections: Limit = field(default_factory=Limit)
     sessions: Limit = field(default_factory=Limit)

@@ -18,4 +18,5 @@ the library's.
 - ``series``: fast counters and histograms for the request path
 - ``aggregation``: combines the metrics of a node's processes
 - ``tracing``: tracks the user request on whose behalf code is running
+- ``waits``: measures what that request waits for
 """

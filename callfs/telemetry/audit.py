@@ -10,13 +10,16 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from time import time
+from typing import Any
 
 import msgspec
 from twisted.logger import ILogObserver, LogEvent, Logger, LogLevel, globalLogPublisher
 from zope.interface import implementer
 
-from callfs.telemetry.log import ACCESS_EVENT, MORE_FOLLOW, PATH_FIELDS, json_line, timestamp
+from callfs.telemetry.log import ACCESS_EVENT, IS_AUDITED, MORE_FOLLOW, PATH_FIELDS, json_line, printable, timestamp
+from callfs.telemetry.redaction import mask_credentials
 from callfs.telemetry.tracing import Origin
+from callfs.telemetry.waits import Waits
 
 _FIELDS = (
     "user",
@@ -40,6 +43,9 @@ _READ_METHODS = frozenset({"GET", "HEAD", "OPTIONS", "PROPFIND", "READ", "LIST",
 _UNAUDITED_ROUTES = ("/v1/internal", "(none)")
 _FLAGS = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC
 _MODE = 0o640
+_MAX_REASON_CHARACTERS = 2048
+_MAX_ID_CHARACTERS = 128
+_UUID_CHARACTERS = 36
 
 
 class AuditDetails(msgspec.Struct, omit_defaults=True):
@@ -58,8 +64,9 @@ class AuditDetails(msgspec.Struct, omit_defaults=True):
     :param version_id: the version of an S3 object that the request changes or deletes.
     :param objects: the number of objects in an S3 batch delete, or of operations in a batch of an import.
     :param close_code: the WebSocket close code that the server sent, which is the result of an upload.
-    :param s3_error: the error code of a refused S3 request. Such a request has a ``path`` even if it is a read.
-    :param reason: the message of that error, or of one for a request that could not be parsed.
+    :param s3_error: the error code of a refused S3 request.
+    :param error_code: the code of the error that ended the request, in any protocol.
+    :param reason: the message of that error.
     """
 
     path: str | None = None
@@ -73,7 +80,13 @@ class AuditDetails(msgspec.Struct, omit_defaults=True):
     objects: int | None = None
     close_code: int | None = None
     s3_error: str | None = None
+    error_code: str | None = None
     reason: str | None = None
+
+    def note_error(self, code: str, message: str) -> None:
+        """Record the error that ended the request."""
+        self.error_code = code
+        self.reason = printable(mask_credentials(message[:_MAX_REASON_CHARACTERS]))
 
 
 _NO_DETAILS = AuditDetails()
@@ -93,6 +106,8 @@ class RequestSummary(msgspec.Struct, frozen=True, kw_only=True):
     :param aborted: whether the response failed to reach the client in full.
     :param origin: for a request from a peer, the user request on that node that caused it.
     :param trace_id: the client's trace ID, or empty if there is none.
+    :param path: the entry that the request names. ``audit.path`` overrides it, and only that is audited.
+    :param client_request_id: the client's own ID for the request.
     """
 
     method: str
@@ -107,6 +122,9 @@ class RequestSummary(msgspec.Struct, frozen=True, kw_only=True):
     aborted: bool
     origin: Origin | None = None
     trace_id: str = ""
+    path: str | None = None
+    client_request_id: str | None = None
+    waits: Waits | None = None
     audit: AuditDetails = msgspec.field(default_factory=AuditDetails)
 
 
@@ -133,8 +151,18 @@ def log_request(log: Logger, summary: RequestSummary, level: LogLevel, more_foll
         "client_address": summary.client_address,
         "aborted": summary.aborted,
     }
-    if summary.audit != _NO_DETAILS:
-        event |= msgspec.to_builtins(summary.audit)
+    if summary.path is not None:
+        event["path"] = summary.path
+    if (audit := summary.audit) != _NO_DETAILS:
+        event |= msgspec.to_builtins(audit)
+        if audit.path is not None:
+            event[IS_AUDITED] = True
+        if audit.reason is not None:
+            event |= {name: mask_credentials(event[name]) for name in PATH_FIELDS if name in event}
+    if summary.client_request_id:
+        event["client_request_id"] = _masked_id(summary.client_request_id)
+    if summary.waits is not None:
+        event |= summary.waits.fields()
     if summary.origin is not None:
         event["origin_request_id"] = summary.origin.request_id
         event["origin_user"] = summary.origin.user
@@ -143,6 +171,30 @@ def log_request(log: Logger, summary: RequestSummary, level: LogLevel, more_foll
     if more_follow:
         event[MORE_FOLLOW] = True
     log.observer(event)
+
+
+def log_slow_request(log: Logger, summary: RequestSummary) -> None:
+    """Warn about a request that is still running, and whose response has begun only after ``duration_seconds``."""
+    details: dict[str, Any] = {} if summary.waits is None else summary.waits.fields()
+    if path := summary.audit.path or summary.path:
+        details["path"] = mask_credentials(path)
+    if summary.client_request_id:
+        details["client_request_id"] = _masked_id(summary.client_request_id)
+    log.warn(
+        "slow request: {method} {route} took {seconds} s to respond",
+        event="slow_request",
+        method=summary.method,
+        route=summary.route,
+        seconds=round(summary.duration_seconds, 3),
+        request_id=summary.request_id,
+        user=summary.user,
+        **details,
+    )
+
+
+def _masked_id(text: str) -> str:
+    # A UUID is shorter than any credential, and proxies add one to every request.
+    return text if len(text) <= _UUID_CHARACTERS else mask_credentials(text)[:_MAX_ID_CHARACTERS]
 
 
 @implementer(ILogObserver)
@@ -217,6 +269,6 @@ def _is_change(event: LogEvent) -> bool:
     """Return whether a request names a path to change, or tried a change and failed before its path was known."""
     if "s3_error" in event:
         return event["method"] not in _READ_METHODS
-    return "path" in event or (
+    return IS_AUDITED in event or (
         event["method"] not in _READ_METHODS and not event["route"].startswith(_UNAUDITED_ROUTES)
     )

@@ -23,6 +23,9 @@ PATH_FIELDS = ("path", "source", "destination")
 MORE_FOLLOW = "log_more_follow"
 """Set on an access event if another one follows immediately, so that their lines can share a write."""
 
+IS_AUDITED = "log_is_audited"
+"""Set on an access event whose path belongs in the audit log."""
+
 LEVELS = {"debug": LogLevel.debug, "info": LogLevel.info, "warn": LogLevel.warn, "error": LogLevel.error}
 FORMATS = ("json", "console")
 
@@ -37,9 +40,10 @@ _NOISY_NAMESPACES = ("twisted.", "log_legacy")
 _TWISTED_FIELDS = ("log_logger", "log_level", "log_namespace", "log_source", "log_format", "log_time")
 """Fields that :meth:`twisted.logger.Logger.emit` adds to an event."""
 
-_UNTRUSTED_FIELDS = ("user", "client_address", "link_of", "subject", "origin_request_id", "origin_user")
-"""Fields of an access event whose values can be influenced from outside this server."""
-_MASKED_FIELDS = (*PATH_FIELDS, "reason")
+_UNTRUSTED_FIELDS = frozenset(("link_of", "subject", "origin_request_id", "origin_user"))
+"""Optional fields of an access event whose values can be influenced from outside this server."""
+_MASKED_FIELDS = frozenset((*PATH_FIELDS, "reason", "client_request_id"))
+_SPECIAL_FIELDS = frozenset((*_UNTRUSTED_FIELDS, *_MASKED_FIELDS, IS_AUDITED)) - {"path"}
 
 _MAX_TEXT = 16 * 1024
 _MAX_DEPTH = 6
@@ -194,13 +198,16 @@ def access_record(event: LogEvent, redaction: Redactor) -> dict[str, Any]:
     }
     for name in _TWISTED_FIELDS:
         result.pop(name, None)
-    for name in _UNTRUSTED_FIELDS:
-        if name in result and (value := result[name]):
+    for name in ("user", "client_address"):
+        if value := result.get(name):
             result[name] = redaction.text(value)
     if "path" in result:
-        for name in _MASKED_FIELDS:
-            if name in result:
-                result[name] = redaction.mask_known(result[name])
+        result["path"] = redaction.mask_known(result["path"])
+    for name in _SPECIAL_FIELDS.intersection(result):
+        if name == IS_AUDITED:
+            del result[name]
+        elif value := result[name]:
+            result[name] = redaction.text(value) if name in _UNTRUSTED_FIELDS else redaction.mask_known(value)
     return result
 
 

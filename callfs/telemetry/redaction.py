@@ -27,6 +27,13 @@ _DSN_SECRET = re.compile(
     r"""('(?:[^'\\]|\\.)*'|[^\s"'<>&]+)""",
     re.IGNORECASE,
 )
+_CREDENTIAL = re.compile(
+    r"((?i:signature|security-token)(?:=|%(?:25)*3[dD]))[^&\s]+"  # a presigned URL
+    r"|(://[^/\s:@]*:)[^/\s]*(?=@)"  # the password in a URL
+    r"|(?<![\w-])(?:eyJ[\w-]+\.[\w-]+\.[\w-]*|cfs_\w+_[0-9a-f]{40}|[\w-]{22}\.[\w-]{43}(?![\w-]))",
+    re.ASCII,
+)
+"""Matches credentials by their form. The last line has tokens, stored keys and the tokens of links."""
 # Most strings recur: methods, routes, users and addresses.
 _CACHE_SIZE = 1000
 MAX_CACHED_LENGTH = 64
@@ -36,6 +43,11 @@ MAX_CACHED_LENGTH = 64
 def is_secret_field(name: str) -> bool:
     """Return whether a field with this name holds a secret."""
     return _SECRET_FIELD_NAME.search(name) is not None
+
+
+def mask_credentials(text: str) -> str:
+    """Mask the credentials that a client may have misplaced in a path, or that an error message may quote."""
+    return _CREDENTIAL.sub(lambda found: (found[1] or found[2] or "") + MASK, text)
 
 
 class Redactor:

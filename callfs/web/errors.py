@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Mapping
+from contextlib import suppress
 
 import msgspec
 
@@ -14,6 +15,7 @@ from callfs.errors import (
     RangeNotSatisfiable,
     RetryableError,
 )
+from callfs.telemetry.audit import AuditDetails
 from callfs.web.messages import Response
 
 STATUS: Mapping[str, int] = frozendict(
@@ -63,6 +65,11 @@ STATUS: Mapping[str, int] = frozendict(
 JSON = "application/json"
 
 
+class _ErrorBody(msgspec.Struct):
+    code: str
+    message: str
+
+
 def status_of(error: CallFSError) -> int:
     """Return the HTTP status of an error. A test checks that every error code has one."""
     return STATUS[error.code]
@@ -88,6 +95,14 @@ def error_response(error: CallFSError) -> Response:
     body = {"code": error.code, "message": error.message, **error.details}
     body.pop(S3_CODE, None)
     return Response(status=status, headers=headers, body=msgspec.json.encode(body))
+
+
+def note_error_response(audit: AuditDetails, response: Response) -> None:
+    """Record the error of a response that a route, the main process or another node has already built."""
+    if isinstance(response.body, bytes):
+        with suppress(msgspec.DecodeError):  # some refusals have only a status
+            error = msgspec.json.decode(response.body, type=_ErrorBody)
+            audit.note_error(error.code, error.message)
 
 
 def internal_error() -> InternalError:

@@ -132,7 +132,7 @@ class RestFrontEnd(FrontEnd):
         entry = route.entry
         incoming.route = entry.pattern
         is_public = entry.access is Access.PUBLIC
-        target = self.audited_target(incoming, route) if head.method in MUTATING_METHODS else None
+        target = self.logged_target(incoming, route)
         principal = ANONYMOUS if is_public else await self.authenticate(incoming, entry.access)
         incoming.user = principal.user
         CALLER.set(principal)
@@ -145,17 +145,19 @@ class RestFrontEnd(FrontEnd):
             incoming.begin_long_poll()
         return await route.call(request)
 
-    def audited_target(self, incoming: Incoming, route: Match) -> Target | None:
-        """Record the path that a request tries to change, if any, and return its target."""
+    def logged_target(self, incoming: Incoming, route: Match) -> Target | None:
+        """Record the path that a request names, if any, and return its target."""
         entry = route.entry
         # In a request made through a link, the path is relative to the link's directory.
-        if PATH not in entry.captures or entry.access is Access.PUBLIC:
+        if PATH not in entry.captures or "token" in entry.captures:
             return None
         try:
             target = route.target()
         except BadRequest:
             return None  # raised again after authentication
-        incoming.audit.path = target.path
+        incoming.path = target.path
+        if incoming.head.method in MUTATING_METHODS:
+            incoming.audit.path = target.path
         return target
 
     def authenticate(self, incoming: Incoming, access: Access) -> Awaitable[Principal]:

@@ -292,7 +292,7 @@ def outcome(node, requests, more_headers):
         return by_id if by_id.keys() >= set(wanted) else None
 
     by_id = eventually(all_events, what="the access events")
-    varying = dict.fromkeys(("time", "duration_seconds", "request_id"))
+    varying = dict.fromkeys(("time", "duration_seconds", "request_id", "metadata_seconds", "storage_seconds"))
     change = node.counters()
     change.subtract(before)
     del change["callfs_http_sent_bytes_total",]  # it includes the metrics themselves; the events have the sizes

@@ -7,6 +7,7 @@ back-pressure, and a body that is not needed is never sent.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import nullcontext
 from functools import partial
 from itertools import count
 from typing import Any
@@ -35,8 +36,9 @@ from callfs.runtime import requesters
 from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.ipc import IpcHandlers
 from callfs.runtime.requesters import Client, Requester
-from callfs.telemetry import tracing
+from callfs.telemetry import tracing, waits
 from callfs.telemetry.audit import AuditDetails
+from callfs.telemetry.waits import Cause, Waits, waiting_for
 from callfs.web.errors import error_response, internal_error
 from callfs.web.messages import BlobBody, Policy, Request, Response, ResponseBody
 from callfs.web.routing import RouteEntry, entries_of
@@ -90,6 +92,7 @@ class _ForwardedResponse(msgspec.Struct, frozen=True):
     policy: int
     content_length: int | None
     audit: AuditDetails
+    waits: Mapping[Cause, float]
     body: bytes | None
 
 
@@ -184,6 +187,8 @@ class RequestForwarder:
             del self._bodies[number]
         for name, value in asdict(reply.audit).items():
             setattr(request.audit, name, value)
+        if (own_waits := waits.current()) is not None:
+            own_waits.add(reply.waits)
         response = Response(
             status=reply.status,
             headers=reply.headers,
@@ -226,8 +231,10 @@ class RequestForwarder:
         instruction = msgspec.msgpack.decode(data, type=WriteInstruction)
         if instruction.number not in self._bodies:
             return _encode(_CLIENT_GONE)
+        body = self._bodies[instruction.number]
         try:
-            written = await self.writer.write(instruction, self._bodies[instruction.number])
+            with nullcontext() if body.waits is None else body.waits.of(Cause.STORAGE):
+                written = await self.writer.write(instruction, body)
         except CallFSError as error:
             return _encode(_Chunk(error=(error.code, error.message)))
         return _encode(_Chunk(written=written) if isinstance(written, int) else _Chunk(written))
@@ -276,6 +283,7 @@ class _RemoteBody(BodyStream):
         self._number = forwarded.number
         self._channel = channel
         self._cancelled: CancelledError | None = None
+        self.waits = waits.current()
         if forwarded.body is not None:
             self.received(forwarded.body, last=True)
 
@@ -285,7 +293,8 @@ class _RemoteBody(BodyStream):
             raise self._cancelled
         if not (self.complete or self._chunks or self._error):
             instruction = WriteInstruction(self._number, path, offset, max_bytes)
-            reply, self._cancelled = await write_in_worker(self._channel, instruction)
+            with waiting_for(Cause.CLIENT):  # only the worker can tell the client from the disk
+                reply, self._cancelled = await write_in_worker(self._channel, instruction)
             chunk = msgspec.msgpack.decode(reply, type=_Chunk)
             if chunk.written:
                 self.bytes_written += chunk.written
@@ -335,6 +344,8 @@ class ForwardedRequestHandler:
     @returns_deferred
     async def _handle(self, data: bytes) -> bytes:
         forwarded = msgspec.msgpack.decode(data, type=_ForwardedRequest)
+        own_waits = Waits(self._clock.seconds)
+        own_waits.enter()
         response = await self._respond(forwarded)
         if forwarded.number in self._cancelled_numbers:
             self._cancelled_numbers.remove(forwarded.number)
@@ -353,6 +364,7 @@ class ForwardedRequestHandler:
             policy=response.policy.value,
             content_length=length,
             audit=forwarded.audit,
+            waits=own_waits.totals(),
             body=whole,
         )
         return _encode(reply)

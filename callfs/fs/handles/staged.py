@@ -8,6 +8,7 @@ from callfs.errors import CallFSError, Conflict, ContentLost, FileNotFound, Peer
 from callfs.fs.context import FileContext
 from callfs.fs.read import open_by_id
 from callfs.model import Inode
+from callfs.telemetry.waits import Cause, counted
 
 BLOCK_BYTES = 128 * 1024
 _MEMORY_BLOCKS = 2
@@ -56,7 +57,7 @@ class Version:
     async def _read(self, reader: IBlobReader, offset: int, length: int) -> bytes:
         if not offset:
             await prepare_read(reader, 0, reader.size)  # a file that is known to be damaged then fails at once
-        data: bytes = await reader.read(offset, length)
+        data: bytes = await counted(Cause.STORAGE, reader.read(offset, length))
         if len(data) != length:
             raise PeerUnavailable(f"the content of {self.inode.path} ended unexpectedly")
         return data

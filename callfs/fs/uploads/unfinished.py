@@ -70,6 +70,7 @@ from callfs.runtime.requesters import Requester, current_client, outliving
 from callfs.runtime.transfer_memory import SMALL_BYTES
 from callfs.storage.content.copy_blob import iter_chunks
 from callfs.storage.context import microseconds
+from callfs.telemetry.waits import Cause, waiting_for
 
 MAX_OPEN_UPLOADS = 1000
 """Maximum number of unfinished uploads per user and node."""
@@ -453,9 +454,11 @@ class UnfinishedUploads:
                 if upload.plan.deferred or upload.plan.is_through_link:
                     self._growing.add(upload)
                     reservation = self._reservation(principal, upload.plan, [upload_id])
-                    await reservation.append(upload.content, body, checksum, upload.claim)
+                    with waiting_for(Cause.STORAGE):
+                        await reservation.append(upload.content, body, checksum, upload.claim)
                 else:
-                    await append_body(upload.content, remaining, body, checksum)
+                    with waiting_for(Cause.STORAGE):
+                        await append_body(upload.content, remaining, body, checksum)
             if not upload.is_complete or upload.plan.is_part:
                 return self._progress(upload)
             with after_storing():

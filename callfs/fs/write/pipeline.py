@@ -89,6 +89,7 @@ from callfs.storage.placement.rules import LOCAL_BACKEND, backend_type, lacks_re
 from callfs.storage.shards.content import open_coded
 from callfs.storage.shards.labels import label_shards_soon
 from callfs.storage.upload_slots import NoUploadSlot
+from callfs.telemetry.waits import Cause, waiting_for
 
 MakeCopy = Callable[[Collection[str]], Awaitable[BlobRef | None]]
 """A function that commits the content as a new blob in one of the given locations, or returns ``None``."""
@@ -312,7 +313,8 @@ class Write:
     async def _store_buffered(self, writer: CopyWriter, goal: Goal, data: bytes) -> Written:
         """Store an in-memory body with one request per copy."""
         self._hash(data)
-        blob = await writer.store(data)
+        with waiting_for(Cause.STORAGE):
+            blob = await writer.store(data)
         await self._verify_or_discard(blob, len(data))
         try:
             return await self._publish(blob, goal=goal)
@@ -339,14 +341,16 @@ class Write:
         self._turn, self._is_unread = turn, False
         context.metrics.upload_started()
         try:
-            await writer.stage(self._publisher.size, self._start_hashing(), self._nonce)
+            with waiting_for(Cause.STORAGE):
+                await writer.stage(self._publisher.size, self._start_hashing(), self._nonce)
             async for chunk in self._source.chunks():
                 self._streamed_bytes += len(chunk)
                 turn.moved_bytes += len(chunk)
                 self._publisher.check_limit(self._streamed_bytes)
                 if self._streamed_bytes <= CHUNK_BYTES:
                     self._content_crc = crc32(chunk, self._content_crc)
-                await writer.write(chunk)
+                with waiting_for(Cause.STORAGE):
+                    await writer.write(chunk)
             self._check_size(self._streamed_bytes)
         except Exception:
             await context.background.shield(writer.abort())
@@ -373,7 +377,8 @@ class Write:
     async def _commit(self, writer: CopyWriter | ShardWriter, goal: Goal, size: int) -> Written:
         try:
             self.context.failpoint("write.body_complete")
-            content = await writer.commit()
+            with waiting_for(Cause.STORAGE):
+                content = await writer.commit()
         except Exception:
             await writer.abort()
             raise
@@ -383,7 +388,9 @@ class Write:
     async def _store_adopted(self, plan: CopiesPlan, make_copy: MakeCopy) -> Written | None:
         set_written_path(self._publisher.label_path())
         writer = CopyWriter(self.context, self._publisher.path, plan)
-        if (blob := await make_copy(writer.next_locations())) is None:
+        with waiting_for(Cause.STORAGE):
+            blob = await make_copy(writer.next_locations())
+        if blob is None:
             return None
         try:
             self._verify(blob, blob.size)
@@ -398,7 +405,9 @@ class Write:
             await discard_all(self.context, [blob])
             raise
         try:
-            return await self._publish(await writer.complete(blob), goal=plan.goal)
+            with waiting_for(Cause.STORAGE):
+                complete = await writer.complete(blob)
+            return await self._publish(complete, goal=plan.goal)
         except ContentMoved, PeerUnavailable:
             return None  # streaming can use other locations, and reports what remains wrong
 

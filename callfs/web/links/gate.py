@@ -97,6 +97,7 @@ class LinkGate:
         except CallFSError as error:
             if not wants_error_page(request):
                 raise
+            request.audit.note_error(error.code, error.message)
             return error_page(error, site_root(request))
 
     async def _open(self, request: Request, handler: Handler) -> Response:

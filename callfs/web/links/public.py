@@ -63,6 +63,7 @@ class PublicResource:
         except CallFSError as error:
             if not wants_error_page(request):
                 raise
+            request.audit.note_error(error.code, error.message)
             return error_page(error, self._root)
 
     async def _read(self, request: Request) -> Response:

@@ -135,8 +135,9 @@ class S3FrontEnd(FrontEnd):
         is_copy = head.method == "PUT" and "x-amz-copy-source" in headers
         operation = OPERATIONS.select(head.method, target, query, is_copy)
         incoming.route = f"s3:{operation.name}"
+        incoming.path = f"/{address.bucket}/{address.key}".removesuffix("/") if address.bucket else None
         if head.method in MUTATING_METHODS and address.bucket:
-            incoming.audit.path = f"/{address.bucket}/{address.key}".removesuffix("/")
+            incoming.audit.path = incoming.path
             incoming.audit.version_id = query.get("versionId", "")[:64] or None
         if not (principal.user or operation.anonymous):
             if address.bucket and operation.name != "CreateBucket":

@@ -23,7 +23,6 @@ from callfs.web.credentials import bearer_token
 from callfs.web.errors import error_response
 from callfs.web.front_end import RestFrontEnd
 from callfs.web.messages import Policy, Response, Sender
-from callfs.web.query import MUTATING_METHODS
 from callfs.web.routing import Access
 from callfs.web.server.http.front_end import FrontEnd, FrontEnds, Incoming, Upgraded
 from callfs.web.server.http.request_head import RequestHead, tokens
@@ -94,7 +93,7 @@ class TokenFrontEnd(RestFrontEnd):
     async def _serve_route(self, incoming: Incoming, prefix: str, route: Match) -> Response:
         entry, method = route.entry, incoming.head.method
         incoming.route = entry.pattern
-        target = self.audited_target(incoming, route) if method in MUTATING_METHODS else None
+        target = self.logged_target(incoming, route)
         principal = await self.authenticate(incoming, entry.access)
         incoming.user = principal.user
         token, now = principal.token, self._now()

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 
 from twisted.internet.defer import CancelledError, Deferred
@@ -20,6 +20,8 @@ from callfs.runtime.fair_queue import Turn
 from callfs.runtime.requesters import current_client
 from callfs.runtime.tcp import underlying_socket
 from callfs.runtime.transfer_memory import TransferMemory
+from callfs.telemetry import waits
+from callfs.telemetry.audit import AuditDetails
 from callfs.web.errors import internal_error
 from callfs.web.messages import Sender
 from callfs.web.server.http.paced_output import PacedOutput, SourceFailed
@@ -46,6 +48,7 @@ class DownloadSource:
     offset: int
     if_match: tuple[str, ...] | None
     request_id: str
+    audit: AuditDetails = field(default_factory=AuditDetails)
 
 
 class DownloadTransfer:
@@ -101,6 +104,7 @@ class DownloadTransfer:
         self._fail(ServiceUnavailable("the server is stopping"))
 
     def _fail(self, error: CallFSError) -> None:
+        self._source.audit.note_error(error.code, error.message)
         self._finish(close_code(error), close_reason(error))
 
     def _finish(self, code: int, reason: str) -> None:
@@ -125,6 +129,7 @@ class DownloadTransfer:
             connection.finish(NORMAL_CLOSURE)
             return
         self._work = None
+        waits.note_response()
         self._fail(final_error)
 
     async def _transfer(self, connection: TransferConnection) -> None:
@@ -145,6 +150,7 @@ class DownloadTransfer:
                 output.download = stack.enter_context(self._memory.downloads.track(self._turn, suspendable))
             self._memory.limit_unsent(underlying_socket(connection.transport))
             await prepare_read(opened.reader, source.offset, size - source.offset)
+            waits.note_response()
             try:
                 await output.copy(opened.reader, ByteRange(source.offset, size))
             except SourceFailed:

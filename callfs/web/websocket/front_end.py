@@ -49,8 +49,9 @@ class WebSocketFrontEnd(RestFrontEnd):
         raw_path = incoming.head.path[len(_PREFIX) :].encode("latin-1")
         # Assume a write unless a download is explicit, since a typo such as mod=upload would lose the upload.
         with suppress(BadRequest):  # raised again after authentication
+            incoming.path = from_url(raw_path)[0]
             if query_parameters(incoming.head.query).get("mode") != Mode.DOWNLOAD.value:
-                incoming.audit.path = from_url(raw_path)[0]
+                incoming.audit.path = incoming.path
         principal = await self.authenticate(incoming, ENTRY.access)
         incoming.user = principal.user
         request = incoming.request(principal, Target(*from_url(raw_path), {}))

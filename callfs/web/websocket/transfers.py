@@ -134,7 +134,12 @@ class WebSocketTransfers:
             header = request.header("if-match")
             if_match = None if header is None else entity_tags(header) or (header,)
             source = DownloadSource(
-                sender=sender, path=path, offset=handshake.offset, if_match=if_match, request_id=request_id
+                sender=sender,
+                path=path,
+                offset=handshake.offset,
+                if_match=if_match,
+                request_id=request_id,
+                audit=request.audit,
             )
             return DownloadTransfer(session, source, self._memory, self._filesystem.download_cost)
         target = UploadTarget(

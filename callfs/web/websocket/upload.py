@@ -10,6 +10,7 @@ from callfs.errors import BadRequest, CallFSError, PayloadTooLarge, RequestTimeo
 from callfs.fs.session import Session
 from callfs.fs.write.spec import Source, WriteSpec
 from callfs.runtime.transfer_memory import TransferMemory
+from callfs.telemetry import waits
 from callfs.telemetry.audit import AuditDetails
 from callfs.web.errors import internal_error
 from callfs.web.messages import Sender
@@ -56,7 +57,7 @@ class UploadTransfer:
         self._target = target
         self._body = BodyStream(target.size, self)
         self._memory = self._body.memory = memory
-        self._body.sender = target.sender
+        self._body.sender, self._body.waits = target.sender, waits.current()
         self._connection: TransferConnection | None = None
         self._rejected = False
 
@@ -139,18 +140,22 @@ class UploadTransfer:
                     target.path, target.spec, Source(aiter(self._body), target.max_size, target.size)
                 )
         except CallFSError as error:
-            self._finish(connection, close_code(error), close_reason(error))
+            self._fail(connection, error)
         except Exception:
-            fault = internal_error()
-            self._finish(connection, close_code(fault), close_reason(fault))
+            self._fail(connection, internal_error())
             _log.failure("upload {request_id} failed", request_id=target.request_id)
         else:
             if target.size is not None:
                 connection.send_text(f"ok:{written.inode.size}")
             self._finish(connection, NORMAL_CLOSURE, "")
 
+    def _fail(self, connection: TransferConnection, error: CallFSError) -> None:
+        self._target.audit.note_error(error.code, error.message)
+        self._finish(connection, close_code(error), close_reason(error))
+
     def _finish(self, connection: TransferConnection, code: int, reason: str) -> None:
         self._body.discard()
+        waits.note_response()
         self._target.audit.close_code = code
         connection.finish(code, reason)
 

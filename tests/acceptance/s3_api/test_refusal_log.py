@@ -40,7 +40,7 @@ def test_refusals_before_and_after_the_dispatch(daemon, raw, bucket):
     body = b"<Delete><Object><Key>a</Key><Size>1</Size></Object></Delete>"
     event = event_of(daemon, raw("POST", f"/{bucket}?delete", body))
     assert (event["status"], event["s3_error"], event["reason"][:3]) == (200, "PreconditionFailed", "a: ")
-    assert event_of(daemon, raw("GET", f"/{bucket}/a")).keys().isdisjoint({"path", "s3_error", "reason"})
+    assert event_of(daemon, raw("GET", f"/{bucket}/a")).keys().isdisjoint({"error_code", "s3_error", "reason"})
 
 
 def test_no_secret_is_logged(daemon, raw, bucket):

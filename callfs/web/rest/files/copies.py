@@ -163,6 +163,9 @@ class CopyResource:
 def _log_entry(request: Request, entry: Selected, error: BaseException | None) -> None:
     """Log a requested entry as a request of its own, so that the audit log shows what was read and replaced."""
     status = 201 if error is None else status_of(error) if isinstance(error, CallFSError) else 499
+    audit = AuditDetails(path=entry.destination, source=entry.source, key_id=request.principal.key_id)
+    if isinstance(error, CallFSError):
+        audit.note_error(error.code, error.message)
     summary = RequestSummary(
         method="COPY",
         route="/v1/copies",
@@ -174,7 +177,8 @@ def _log_entry(request: Request, entry: Selected, error: BaseException | None) -
         user=request.principal.user,
         client_address=request.client_address,
         aborted=status == 499,
-        audit=AuditDetails(path=entry.destination, source=entry.source, key_id=request.principal.key_id),
+        client_request_id=request.header("x-request-id"),
+        audit=audit,
     )
     log_request(_log, summary, LogLevel.info)
 

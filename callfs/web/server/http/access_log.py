@@ -2,7 +2,7 @@
 
 from twisted.logger import LogLevel
 
-from callfs.telemetry.audit import AuditDetails, RequestSummary, log_request
+from callfs.telemetry.audit import AuditDetails, RequestSummary, log_request, log_slow_request
 from callfs.web.server.http.context import Context
 
 NO_ROUTE = "(none)"
@@ -28,25 +28,11 @@ def count_request(context: Context, summary: RequestSummary) -> None:
         metrics.http_request(summary.method, summary.route, summary.status, summary.duration_seconds)
 
 
-def report_if_slow(context: Context, method: str, route: str, seconds: float, request_id: str, user: str) -> None:
-    """
-    Log a warning if the server was slow to respond. Transfer time is not included.
-
-    :param seconds: the time from the complete request to the start of the response.
-    """
-    limit_seconds = context.settings.slow_request_seconds
+def report_slow(context: Context, summary: RequestSummary) -> None:
+    """Warn that the server was slow to respond."""
     # Internal routes are exempt: admin commands, such as moving all files off a node, can take arbitrarily long.
-    if not limit_seconds or seconds < limit_seconds or route.startswith(_INTERNAL):
-        return
-    context.log.warn(
-        "slow request: {method} {route} took {seconds} s to respond",
-        event="slow_request",
-        method=method,
-        route=route,
-        seconds=round(seconds, 3),
-        request_id=request_id,
-        user=user,
-    )
+    if not summary.route.startswith(_INTERNAL):
+        log_slow_request(context.log, summary)
 
 
 def report_rejection(

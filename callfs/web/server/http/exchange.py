@@ -19,12 +19,13 @@ from callfs.runtime.requesters import Client, ClientLeft, Requester, client_of
 from callfs.runtime.transfer_memory import SMALL_BYTES
 from callfs.telemetry import tracing
 from callfs.telemetry.audit import AuditDetails, RequestSummary
+from callfs.telemetry.waits import Cause, Waits
 from callfs.web.application import Target
-from callfs.web.errors import internal_error
+from callfs.web.errors import internal_error, note_error_response
 from callfs.web.messages import Request, Response
 from callfs.web.query import query_parameters
 from callfs.web.server.http import short_path
-from callfs.web.server.http.access_log import NO_ROUTE, OTHER_METHOD, count_request, log_access, report_if_slow
+from callfs.web.server.http.access_log import NO_ROUTE, OTHER_METHOD, count_request, log_access, report_slow
 from callfs.web.server.http.context import Context
 from callfs.web.server.http.front_end import Upgraded
 from callfs.web.server.http.paced_output import PacedOutput
@@ -95,6 +96,7 @@ class Exchange:
 
     route = NO_ROUTE
     user = ""
+    path: str | None = None
     is_disconnected = False
     _origin: tracing.Origin | None = None
     _trace_id = ""
@@ -108,6 +110,8 @@ class Exchange:
     _reservation: Turn | None = None
     _principal = ANONYMOUS
     _is_presigned = False
+    _waits: Waits | None = None
+    """``None`` on the short path, which never waits."""
 
     def __init__(self, context: Context, transport: ExchangeTransport, head: RequestHead, body: BodyStream) -> None:
         self.request_id = context.token_bytes(REQUEST_ID_BYTES).hex()
@@ -142,10 +146,11 @@ class Exchange:
         site.batcher.read(self, connection)
         return True
 
-    def answer(self, principal: Principal, route: str, response: Response) -> None:
+    def answer(self, read: short_path.Read, response: Response) -> None:
         """Complete the request with a response from the short path, instead of starting it."""
         self.site.metrics.request_started()
-        self.route, self.user, self.audit.key_id = route, principal.user, principal.key_id
+        principal, self.route, self.path = read.principal, read.route, read.path
+        self.user, self.audit.key_id = principal.user, principal.key_id
         if principal.token is not None:
             self.audit.sub = principal.token.sub
         try:
@@ -233,7 +238,8 @@ class Exchange:
 
     async def _run(self) -> None:
         self._requester.enter()
-        body_was_complete = self.body.complete
+        self._waits = self.body.waits = Waits(self.site.clock.seconds, self._report_if_slow)
+        self._waits.enter()
         response: Response | Upgraded | None
         try:
             if not self.site.ready and not self.front_end.is_served_before_ready(self.head):
@@ -244,18 +250,27 @@ class Exchange:
                 return
         except Exception as error:
             response = self._response_for_exception(error)
-        if body_was_complete and not (self._is_long_poll or (self._reservation and self._reservation.has_waited)):
-            self._report_if_slow()
         await self._complete(response)
 
+    def _note_response(self) -> None:
+        if self._waits is not None:
+            self._waits.note_response()
+
     def _report_if_slow(self) -> None:
-        seconds = self.site.clock.seconds() - self._started_at
-        report_if_slow(self.site, self.head.method, self.route, seconds, self.request_id, self.user)
+        """Warn if the first byte of the response is late. The time in which the client sent its body is not."""
+        site = self.site
+        seconds = site.clock.seconds() - self._started_at
+        if 0 < site.settings.slow_request_seconds <= seconds and not self._is_long_poll:
+            seconds -= 0 if self._waits is None else self._waits.totals().get(Cause.CLIENT, 0)
+            if seconds >= site.settings.slow_request_seconds:
+                report_slow(site, self._summary(seconds))
 
     async def _complete(self, response: Response | None) -> None:
         if response is not None:
             response = self.front_end.finish(self, response)
             self._status = response.status
+            if response.status >= 400 and self.audit.error_code is None:
+                note_error_response(self.audit, response)
             if response.on_start is not None:
                 response.on_start(self._transport)
             delivered = await self._deliver(response)
@@ -352,6 +367,7 @@ class Exchange:
             head = self._head_of(response)
             if try_send_immediately(self._transport, head):
                 self._requester.is_answered = True
+                self._note_response()
             else:
                 await self._await_cancellable(self._send(head))
             return not self.is_disconnected
@@ -375,12 +391,12 @@ class Exchange:
         output = PacedOutput(memory, transport.write, transport.drained)
         if not cost or self._reservation is None:
             self._release_memory()
-            await send(transport, head, output)
+            await send(transport, head, output, self._note_response)
             return
         source = suspendable(head.response, output, transport.acked_bytes, self.user != INTERNAL_USER)
         with memory.downloads.track(self._reservation, source) as output.download:
             try:
-                await send(transport, head, output)
+                await send(transport, head, output, self._note_response)
             finally:
                 output.close()
 
@@ -414,10 +430,12 @@ class Exchange:
             return
         if not isinstance(error, CallFSError):
             self._log_failure()
+        cause = error if isinstance(error, CallFSError) else internal_error()
         if self._transport.headers_sent:
+            self.front_end.note_error(self, cause)
             self._transport.abort()
             return
-        response = self._error_response(error if isinstance(error, CallFSError) else internal_error())
+        response = self._error_response(cause)
         self._status = response.status
         try_send_immediately(self._transport, self._head_of(response))
 
@@ -455,24 +473,31 @@ class Exchange:
         self.body.close()
         if not self._status:
             self._status = CLIENT_CLOSED_REQUEST
+        self._note_response()
+        summary = self._summary(self.site.clock.seconds() - self._started_at)
+        self.site.batcher.report(partial(log_access, self.site, summary))
+        self.site.batcher.count(partial(count_request, self.site, summary))
+        self._transport.exchange_ended()
+
+    def _summary(self, seconds: float) -> RequestSummary:
         received, sent = self.body.bytes_received, self._transport.bytes_sent
         if self._upgraded is not None:
             received, sent = self._upgraded.traffic()
-        summary = RequestSummary(
+        return RequestSummary(
             method=self.head.method if self.head.method in self.site.vocabulary.methods else OTHER_METHOD,
             route=self.route,
             status=self._status,
             bytes_in=received,
             bytes_out=sent,
-            duration_seconds=self.site.clock.seconds() - self._started_at,
+            duration_seconds=seconds,
             request_id=self.request_id,
             user=self.user,
             client_address=self.client_address,
             aborted=self.is_disconnected or self._truncated or self._transport.was_aborted,
             origin=self._origin,
             trace_id=self._trace_id,
+            path=self.path,
+            client_request_id=self.head.headers.get("x-request-id"),
+            waits=self._waits,
             audit=self.audit,
         )
-        self.site.batcher.report(partial(log_access, self.site, summary))
-        self.site.batcher.count(partial(count_request, self.site, summary))
-        self._transport.exchange_ended()

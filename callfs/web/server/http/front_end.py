@@ -78,6 +78,7 @@ class Incoming(Protocol):
     :ivar route: the label in the access log and the metrics, which the front end sets. It must not come from the
         client.
     :ivar user: the user in the access log, which the front end sets after authentication.
+    :ivar path: the entry that the URL names, for the access log. The front end sets it.
     """
 
     request_id: str
@@ -87,6 +88,7 @@ class Incoming(Protocol):
     audit: AuditDetails
     route: str
     user: str
+    path: str | None
 
     @property
     def site(self) -> SiteServices:
@@ -154,8 +156,9 @@ class FrontEnd(ABC):
     def error_response(self, error: CallFSError, head: RequestHead, request_id: str) -> Response:
         """Return the response for an error, which may also come from the server itself. Its body must be bytes."""
 
-    def note_error(self, incoming: Incoming, error: CallFSError) -> None:  # noqa: B027 (it is optional)
+    def note_error(self, incoming: Incoming, error: CallFSError) -> None:
         """Add the details of an error that the client receives to ``incoming.audit``."""
+        incoming.audit.note_error(error.code, error.message)
 
     def is_served_before_ready(self, head: RequestHead) -> bool:
         """Return whether a request is handled while the node is still starting. Other requests wait."""

@@ -8,6 +8,7 @@ from callfs.backends.interfaces import IBlobReader, suspend_read
 from callfs.model import ByteRange
 from callfs.runtime.downloads import Download, Suspension
 from callfs.runtime.transfer_memory import TransferMemory
+from callfs.telemetry.waits import Cause, counted
 
 CHUNK_BYTES = 256 * 1024
 """The size of a read. Reads are cheapest if they match the chunks that have checksums."""
@@ -109,7 +110,7 @@ class PacedOutput:
 
 async def read_exactly(reader: IBlobReader, part: ByteRange) -> bytes:
     """Read a range of a reader's content, or raise :class:`SourceFailed`."""
-    data = await reader.read(part.start, part.length)
+    data = await counted(Cause.STORAGE, reader.read(part.start, part.length))
     if len(data) != part.length:
         raise SourceFailed("the blob is shorter than its recorded size")
     return data

@@ -3,6 +3,7 @@
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable
+from contextlib import nullcontext
 from typing import Protocol
 
 from twisted.internet.defer import CancelledError, Deferred
@@ -11,6 +12,7 @@ from callfs.errors import BadRequest, CallFSError, Conflict, InternalError, Payl
 from callfs.runtime.quantities import size_text
 from callfs.runtime.requesters import ClientLeft, Requester
 from callfs.runtime.transfer_memory import TransferMemory
+from callfs.telemetry.waits import Cause, Waits
 from callfs.web.messages import Sender
 
 HIGH_WATER_BYTES = 1024 * 1024
@@ -56,9 +58,12 @@ class BodyStream:
         gets the end of the body. A client can delay that end indefinitely, and its key may have been revoked since.
     :ivar requester: if set, and the request has waited in a queue, its client must still be there before the route
         gets the end of the body. A close is hidden behind the data that was sent before it.
+    :ivar waits: if set, it counts the time in which the route waits for the client.
     :ivar memory: if set, the buffer shrinks as the transfers of the process become numerous.
     :ivar has_sender_changed: whether that yielded another principal, in which case :meth:`read` fails.
     """
+
+    waits: Waits | None = None
 
     def __init__(
         self, declared_length: int | None, source: BodySource, seconds: Callable[[], float] = time.monotonic
@@ -167,7 +172,8 @@ class BodyStream:
                 return self._pop_chunk()
             if self.complete:
                 raise StopAsyncIteration
-            await self._wait()
+            with nullcontext() if self.waits is None else self.waits.of(Cause.CLIENT):
+                await self._wait()
 
     def read_if_buffered(self, max_bytes: int) -> bytes | None:
         is_unread = self._buffered == self.bytes_received

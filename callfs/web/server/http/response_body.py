@@ -151,20 +151,28 @@ def suspendable(
     return Suspendable(response.memory.suspend, acked_bytes, response.memory.suspended_bytes, may_wait)
 
 
-async def send(stream: ResponseStream, head: ResponseHead, output: PacedOutput) -> None:
+async def send(
+    stream: ResponseStream, head: ResponseHead, output: PacedOutput, on_begin: Callable[[], None]
+) -> None:
     """
     Stream a response with back-pressure.
 
+    :param on_begin: called when the headers are sent.
     :raises SourceFailed: the body ended early. Once the headers are sent, the error cannot be reported to the
         client.
     """
+
+    def begin(first: bytes) -> None:
+        stream.begin(head, first)
+        on_begin()
+
     body = head.response.body
     if isinstance(body, BlobBody):
-        await _send_blob(stream, head, body, output)
+        await _send_blob(stream, begin, body, output)
     elif isinstance(body, bytes):
-        stream.begin(head, body)
+        begin(body)
     else:
-        await _send_iterator(stream, head, body, output)
+        await _send_iterator(begin, head.length, body, output)
     await output.flush()
     stream.end()
 
@@ -177,14 +185,16 @@ async def prepare_body(body: BlobBody) -> None:
             break
 
 
-async def _send_blob(stream: ResponseStream, head: ResponseHead, body: BlobBody, output: PacedOutput) -> None:
+async def _send_blob(
+    stream: ResponseStream, begin: Callable[[bytes], None], body: BlobBody, output: PacedOutput
+) -> None:
     # Open the source before sending the headers, so that a read failure can still set the status.
     await prepare_body(body)
     if body.length <= SMALL_BODY_BYTES:
         parts = [part if isinstance(part, bytes) else await read_exactly(body.reader, part) for part in body.parts]
-        stream.begin(head, parts[0] if len(parts) == 1 else b"".join(parts))
+        begin(parts[0] if len(parts) == 1 else b"".join(parts))
         return
-    stream.begin(head)
+    begin(b"")
     for part in body.parts:
         await output.proceed()
         if isinstance(part, bytes):
@@ -242,9 +252,8 @@ async def _splice_range(
 
 
 async def _send_iterator(
-    stream: ResponseStream, head: ResponseHead, body: AsyncIterator[bytes], output: PacedOutput
+    begin: Callable[[bytes], None], remaining: int | None, body: AsyncIterator[bytes], output: PacedOutput
 ) -> None:
-    remaining = head.length
     headers_sent = False
     async for data in body:
         if remaining is not None:
@@ -255,12 +264,12 @@ async def _send_iterator(
             await output.write(data)
         else:
             headers_sent = True
-            stream.begin(head, data)
+            begin(data)
             await output.proceed()
     if remaining:
         raise SourceFailed("the body is shorter than its declared length")
     if not headers_sent:
-        stream.begin(head)
+        begin(b"")
 
 
 async def release(response: Response) -> None:

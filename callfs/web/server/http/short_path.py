@@ -78,7 +78,7 @@ class Candidate(Incoming, Protocol):
     front_end: FrontEnd
     is_disconnected: bool
 
-    def answer(self, principal: Principal, route: str, response: Response) -> None:
+    def answer(self, read: Read, response: Response) -> None:
         """Complete the request with a response."""
 
     def start(self) -> None:
@@ -124,7 +124,7 @@ class ShortPath:
             _log.failure("the short path for reads failed; the ordinary path serves the requests")
             return list(exchanges)
         for exchange, read, _, response in answers:
-            exchange.answer(read.principal, read.route, response)
+            exchange.answer(read, response)
         afterwards(partial(self._count, answers))
         return declined
 

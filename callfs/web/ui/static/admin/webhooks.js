@@ -46,7 +46,7 @@ export function Webhooks() {
     const fields = html`
       <${Field} name="url" label="URL" type="url" placeholder="https://" required />
       <${Field} name="path" label="Folder" initial="/" hint="Changes in this folder and below it are sent." required />
-      <${Field} name="name" label="Names" placeholder="All" hint="A pattern such as *.mp4. Moved and deleted folders are always sent." />
+      <${Field} name="name" label="Names" placeholder="All" hint="A pattern such as *.mp4. Moved and deleted folders match every pattern." />
       <fieldset class="admin-choices">
         <legend>Changes</legend>
         ${KINDS.map(([kind, label]) => html`<${Check} name=${kind} label=${label} initial />`)}
