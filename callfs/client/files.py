@@ -226,14 +226,24 @@ class FileMethods(ReaderMethods):
         return self._execute(request)
 
     def move(
-        self, source: ServerPath, path: ServerPath, *, overwrite: bool = False, if_match: str | None = None
+        self,
+        source: ServerPath,
+        path: ServerPath,
+        *,
+        overwrite: bool = False,
+        replace_directory: bool = False,
+        if_match: str | None = None,
     ) -> None:
         """
         Move or rename a file or a directory tree, creating any missing parent directories.
 
+        :param replace_directory: atomically replace the directory at ``path``, if there is one. It keeps its owner,
+            grants, policy and links, and its old content goes to the trash.
         :param if_match: the entity tag that the source file must still have.
         """
-        self.move_and_report(source, path, overwrite=overwrite, if_match=if_match)
+        self.move_and_report(
+            source, path, overwrite=overwrite, replace_directory=replace_directory, if_match=if_match
+        )
 
     def move_and_report(
         self,
@@ -241,6 +251,7 @@ class FileMethods(ReaderMethods):
         path: ServerPath,
         *,
         overwrite: bool = False,
+        replace_directory: bool = False,
         if_match: str | None = None,
         if_readable: bool = False,
         if_private: ServerPath | None = None,
@@ -252,6 +263,8 @@ class FileMethods(ReaderMethods):
         :param if_private: as for :meth:`write`.
         """
         fields = {"destination": path_text(path), "overwrite": overwrite, "create_parents": True}
+        if replace_directory:
+            fields["replace_directory"] = True
         headers = match_headers(if_match) | _readable_headers(if_readable) | private_headers(if_private)
         return parse_moved(self._json(json_request("PATCH", path_target(source), fields, headers)))
 

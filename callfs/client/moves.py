@@ -34,7 +34,8 @@ class Moved:
 
     :ivar gains: the new readers, if the entry has moved to another directory.
     :ivar loses: likewise, the former readers of the entry or of the one that it has replaced.
-    :ivar links_ended: the number of links to the replaced file that no longer work.
+    :ivar links_ended: the number of links to the replaced file that no longer work. With
+        ``replace_directory``, they are the links to the source.
     """
 
     gains: tuple[Reader, ...] = ()

@@ -7,6 +7,7 @@ from callfs.metadata.history.access import has_later_grants
 from callfs.metadata.history.items import Kind, is_unfinished, left_at, retained_of
 from callfs.metadata.history.periods import NEVER
 from callfs.metadata.history.places import Place
+from callfs.metadata.history.series import joined_after
 from callfs.metadata.system_attributes import VERSIONING
 from callfs.model import Inode, Principal
 
@@ -46,7 +47,9 @@ class Sieve:
         if top.owner == self._principal.user or is_versioned or len(self._unlisted) >= _MAX_REMEMBERED:
             return
         if (likeness := _likeness(top)) is not None and self._named.isdisjoint(map(paths.parent, place.all_paths)):
-            self._unlisted[likeness] = place.left_at if has_later_grants(self._principal, place) else NEVER
+            is_later = any(joined_after(each, place.left_at) for each in place.slot)
+            is_later = is_later or has_later_grants(self._principal, place)
+            self._unlisted[likeness] = place.left_at if is_later else NEVER
 
 
 def _likeness(top: Inode) -> Hashable | None:

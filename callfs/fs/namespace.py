@@ -312,15 +312,15 @@ async def _relocate(context: FileContext, principal: Principal, request: MoveReq
 async def _move(context: FileContext, principal: Principal, request: MoveRequest) -> Moved:
     async with locked(context, request.source, request.destination):
         await conditions_in_order(context, request.source, request.preconditions)
-        if request.overwrite or request.overwrite_tree:
+        if request.may_replace:
             await conditions_in_order(context, request.destination, Preconditions(request.destination_if_match))
         moved = await apply_with_usage(context, _move_command(context, principal, request))
     in_place = request.source == request.destination
     context.metrics.file_operation("update" if in_place else "move", backend_type(moved.inode))
-    if request.overwrite or request.overwrite_tree:
+    if request.may_replace:
         context.on_garbage_queued()
     was_bucket = moved.inode.is_directory and depth(request.source) == 1
-    may_replace_bucket = (request.overwrite or request.overwrite_tree) and depth(request.destination) == 1
+    may_replace_bucket = request.may_replace and depth(request.destination) == 1
     if not in_place and (was_bucket or may_replace_bucket):
         await _end_orphaned_uploads(context)
     return moved
@@ -340,6 +340,7 @@ def _move_command(context: FileContext, principal: Principal, request: MoveReque
         garbage_not_before_at=context.garbage_not_before(at),
         overwrite=request.overwrite,
         overwrite_tree=request.overwrite_tree,
+        replace_directory=request.replace_directory,
         create_parents=request.create_parents,
         directory_expected=request.directory_expected,
         attributes=request.attributes,

@@ -44,6 +44,7 @@ class MoveRequest:
     destination: str
     overwrite: bool = False
     overwrite_tree: bool = False
+    replace_directory: bool = False
     create_parents: bool = False
     directory_expected: bool = False
     attributes: AttributeChanges = AttributeChanges()
@@ -56,6 +57,11 @@ class MoveRequest:
     destination_if_match: tuple[str, ...] | None = None
     destination_inside: str | None = None
     min_keep: int = 0
+
+    @property
+    def may_replace(self) -> bool:
+        """Whether the move may replace an entry at the destination."""
+        return self.overwrite or self.overwrite_tree or self.replace_directory
 
 
 class Replacement(msgspec.Struct, frozen=True):

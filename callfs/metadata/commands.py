@@ -292,9 +292,10 @@ class AttributeChanges(msgspec.Struct, frozen=True, omit_defaults=True):
 
 class Moved(msgspec.Struct, frozen=True, omit_defaults=True):
     """
-    The inode after the move. The other fields are set only for a move with an intent.
+    The inode after the move. The other fields are set only for a move with an intent or ``replace_directory``.
 
     :param links_ended: the number of working links that the replaced entry had, and that have not passed on.
+        With ``replace_directory``, they are those of the source.
     :param was_closed: whether a private entry has replaced one that was not.
     """
 
@@ -311,6 +312,8 @@ class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="m
     :class:`Remove`.
 
     :param overwrite_tree: replace the destination regardless of its type, including all of its descendants.
+    :param replace_directory: let the source, a directory, take the place and the settings of a directory at the
+        destination; see :mod:`callfs.metadata.decisions.namespace.directory_succession`.
     :param directory_expected: whether the client's source path had a trailing slash.
     :param succeeds: the ID of a renamed file whose earlier links pass to this one, if it still exists. The
         principal must be allowed to write it. If the move may overwrite, the links and locks of the file
@@ -359,6 +362,7 @@ class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="m
     readers: Intent | None = None
     save_began: int | None = None
     records_arrival: bool = True
+    replace_directory: bool = False
 
     def locks(self) -> tuple[str, ...]:
         return (self.source, _with_predecessor(self.destination, None if self.overwrite_tree else self.succeeds))

@@ -45,6 +45,10 @@ class Trait(enum.Enum):
     """The record of an S3 version repeats the attribute, so that a listing need not read the item."""
     DESCRIBES_BYTES = enum.auto()
     """The attribute would be wrong for another blob, so a salvage removes it if the blob may differ."""
+    DIRECTORY_SETTING = enum.auto()
+    """With ``Move.replace_directory``, a directory drops its own value and gets that of the replaced one."""
+    NOT_IN_OUTDATED = enum.auto()
+    """The replaced one loses the attribute as it becomes an item, so that only its successor has it."""
 
 
 class Declaration(NamedTuple):
@@ -65,30 +69,33 @@ def _declare(name: str, scope: Scope, *traits: Trait) -> str:
 
 
 # The permission rules define these two names, because they cannot import this package.
-_declare(ACCESS_ATTRIBUTE, Scope.INODE, Trait.KEPT_IN_TRACE)
-_declare(PUBLISHED_ATTRIBUTE, Scope.INODE)
+_declare(ACCESS_ATTRIBUTE, Scope.INODE, Trait.KEPT_IN_TRACE, Trait.DIRECTORY_SETTING, Trait.NOT_IN_OUTDATED)
+_declare(PUBLISHED_ATTRIBUTE, Scope.INODE, Trait.DIRECTORY_SETTING, Trait.NOT_IN_OUTDATED)
 
 LOCKED = _declare(":locked", Scope.INODE, Trait.NEVER_RETAINED, Trait.NOT_ROLLED_BACK)
 """A timestamp by which all locks on the inode have expired. An inode without it has no locks."""
 
 STORED = _declare(":stored", Scope.INODE, Trait.DESCRIBES_BYTES)
-STORAGE_POLICY = _declare(":storage", Scope.INODE)
+STORAGE_POLICY = _declare(":storage", Scope.INODE, Trait.DIRECTORY_SETTING)
 TOPOLOGY = _declare(":topology", Scope.INODE)
 """The attributes of :mod:`callfs.metadata.storage`, for files, directories and the root respectively."""
 
 ENCRYPTION = _declare(":encryption", Scope.INODE)
 """The root's keys; see :mod:`callfs.metadata.storage.encryption`."""
-QUOTA = _declare(":quota", Scope.INODE)
+QUOTA = _declare(":quota", Scope.INODE, Trait.DIRECTORY_SETTING)
 WRITER = _declare(":writer", Scope.INODE)
 """The attributes of :mod:`callfs.metadata.quotas`, for directories and files respectively."""
-CHILD_QUOTA = _declare(":quota-of-children", Scope.INODE)
+CHILD_QUOTA = _declare(":quota-of-children", Scope.INODE, Trait.DIRECTORY_SETTING)
 """The quota of each subdirectory. Its name starts with :data:`QUOTA`, so that the index of policies covers it."""
-LIMITED_AT = _declare(":limited-at", Scope.INODE)
+LIMITED_AT = _declare(":limited-at", Scope.INODE, Trait.DIRECTORY_SETTING)
 """When a child quota of a directory, or the quota of such a child, was last set or lowered."""
 
 LINEAGE = _declare(":lineage", Scope.INODE, Trait.KEPT_IN_TRACE, Trait.NOT_ROLLED_BACK)
 """The former paths and the predecessors of an inode; see :mod:`callfs.metadata.history.lineage`."""
-HISTORY_POLICY = _declare(":history", Scope.INODE)
+SERIES = _declare(":series", Scope.INODE)
+OUTDATED = _declare(":outdated", Scope.INODE, Trait.REMOVED_BY_RESTORE)
+"""The attributes of :mod:`callfs.metadata.history.series`, for successors and replaced directories."""
+HISTORY_POLICY = _declare(":history", Scope.INODE, Trait.DIRECTORY_SETTING)
 RETAINED = _declare(":retained", Scope.INODE, Trait.REMOVED_BY_RESTORE)
 RESTORED = _declare(":restored", Scope.VERSION, Trait.KEPT_IN_TRACE)
 """The attributes of :mod:`callfs.metadata.history`, for directories, retained items and restored inodes."""
@@ -97,15 +104,15 @@ LAST_MOVE = _declare(":moved", Scope.INODE, Trait.KEPT_IN_TRACE)
 SUPPLANTED = _declare(":supplanted", Scope.VERSION, Trait.KEPT_IN_TRACE, Trait.REMOVED_BY_RESTORE)
 DISCARDED = _declare(":discarded", Scope.VERSION, Trait.REMOVED_BY_RESTORE)
 """The attributes of :mod:`callfs.metadata.history.authors`."""
-KEPT_SINCE = _declare(":kept-since", Scope.INODE)
+KEPT_SINCE = _declare(":kept-since", Scope.INODE, Trait.DIRECTORY_SETTING)
 """The timestamp at which a directory's history was last turned on."""
-WITHDRAWN = _declare(":withdrawn", Scope.INODE)
+WITHDRAWN = _declare(":withdrawn", Scope.INODE, Trait.DIRECTORY_SETTING)
 """Marks an upload that its author has taken back. While it is private, no link to a directory shows it."""
-READER_PERIODS = _declare(":reader-periods", Scope.INODE)
+READER_PERIODS = _declare(":reader-periods", Scope.INODE, Trait.DIRECTORY_SETTING)
 """When a directory last admitted each of its readers; see :mod:`callfs.metadata.history.reader_periods`."""
-IGNORED_MODE = _declare(":ignored-mode", Scope.INODE)
+IGNORED_MODE = _declare(":ignored-mode", Scope.INODE, Trait.DIRECTORY_SETTING)
 """Says whether a readable entry's source has a closed mode; see :mod:`callfs.fs.handles.chmod`."""
-CLOSED_AT = _declare(":closed-at", Scope.INODE)
+CLOSED_AT = _declare(":closed-at", Scope.INODE, Trait.DIRECTORY_SETTING)
 """When a private directory was made private. The earlier links of other users into it do not work."""
 NONCURRENT_SINCE = _declare(":noncurrent-since", Scope.INODE, Trait.KEPT_IN_TRACE, Trait.REMOVED_BY_RESTORE)
 """When an item had become a noncurrent S3 version, before that version was deleted."""
@@ -128,11 +135,11 @@ CHECKSUM = _declare(":checksum", Scope.CONTENT, Trait.DESCRIBES_BYTES, Trait.LIS
 PARTS = _declare(":parts", Scope.CONTENT, Trait.DESCRIBES_BYTES)
 PART_CHECKSUMS = _declare(":part-checksums", Scope.CONTENT, Trait.DESCRIBES_BYTES)
 """The attributes of content that was written through the S3 API; see :mod:`callfs.metadata.buckets.objects`."""
-VERSIONING = _declare(":versioning", Scope.INODE)
+VERSIONING = _declare(":versioning", Scope.INODE, Trait.DIRECTORY_SETTING)
 """The versioning and object lock settings of a bucket; see :mod:`callfs.metadata.buckets.versioning`."""
-IMPLICIT = _declare(":implicit", Scope.INODE)
+IMPLICIT = _declare(":implicit", Scope.INODE, Trait.DIRECTORY_SETTING)
 """Marks a directory that was created as a missing parent. It is not an S3 key, and S3 deletes prune it."""
-SETTINGS = _declare(":settings", Scope.INODE)
+SETTINGS = _declare(":settings", Scope.INODE, Trait.DIRECTORY_SETTING, Trait.NOT_IN_OUTDATED)
 """The names of a bucket's setting records, separated by spaces."""
 PUBLIC = _declare(":public", Scope.VERSION)
 """The ACL ``public-read`` of a file; see :mod:`callfs.metadata.buckets.publishing`."""
@@ -146,7 +153,7 @@ METADATA_PREFIX = _declare(":meta:", Scope.CONTENT)
 
 RENAMED_FROM = _declare("renamed-from", Scope.CONTENT)
 """A stored mark of an editor's backup. Nothing writes or evaluates it, and its name has no colon."""
-SHARING = _declare(":sharing", Scope.INODE)
+SHARING = _declare(":sharing", Scope.INODE, Trait.DIRECTORY_SETTING)
 """A stored policy of a directory. Nothing writes it, and only :mod:`callfs.migrations` evaluates it."""
 
 _OF_INODE = frozenset(name for name, each in DECLARATIONS.items() if each.scope is not Scope.CONTENT)

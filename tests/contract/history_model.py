@@ -131,7 +131,8 @@ class Run:
         if name == "remove":
             return make.remove(self.path(), principal=who, recursive=True, permanent=choice((False, False, True)))
         if name == "move":
-            return make.move(self.path(), self.path(), principal=who, overwrite_tree=True, create_parents=True)
+            option = choice(("overwrite_tree", "overwrite_tree", "replace_directory"))
+            return make.move(self.path(), self.path(), principal=who, create_parents=True, **{option: True})
         if name == "policy":
             path = choice(("/", "/a", "/a", "/a", self.path()))
             fields = {"keep": choice((0, 10, 40, 200, None)), "overwrites": choice((True, True, False, None))}

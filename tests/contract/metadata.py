@@ -36,6 +36,7 @@ from tests.contract.metadata_races import RaceContract
 from tests.contract.metadata_reading import ListingContract, ReadingContract
 from tests.contract.metadata_records import FeedContract, LockAndWriteContract, RecordContract
 from tests.contract.metadata_replaced import ReplacedContentContract
+from tests.contract.metadata_replacing_directories import DirectoryReplacementContract
 from tests.contract.metadata_search import SearchContract
 from tests.contract.metadata_storage import StorageContract
 from tests.contract.metadata_trees import MoveContract, TreeRemovalContract
@@ -79,6 +80,7 @@ class MetadataContract(
     KeyListingContract,
     MultipartContract,
     ReplacedContentContract,
+    DirectoryReplacementContract,
     VersionContract,
     PublishingContract,
     EncryptionContract,

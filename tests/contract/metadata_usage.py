@@ -144,6 +144,7 @@ class UsageContract(StoreTests):
                 return make.make_directory(path(), principal=principal)
             case "move":
                 options = {"create_parents": True, "overwrite_tree": chance.random() < 0.3}
+                options["replace_directory"] = chance.random() < 0.3
                 return make.move(path(), path(), principal=principal, **options)
             case "remove":
                 return make.remove(path(), principal=principal, recursive=True, permanent=chance.random() < 0.2)

@@ -15,7 +15,8 @@ KEPT, DROPPED, COPIED = "survives an overwrite", "ends with an overwrite", "foll
 GROUPS = {
     KEPT: ":access :history :implicit :inherited :locked :quota :retained :settings :storage :stored :topology "
     ":versioning :writer :arrived :encryption :kept-since :lineage :published :resumable :sharing :unfinished "
-    ":withdrawn :moved :reader-periods :quota-of-children :ignored-mode :closed-at :limited-at :noncurrent-since",
+    ":withdrawn :moved :reader-periods :quota-of-children :ignored-mode :closed-at :limited-at :noncurrent-since "
+    ":series :outdated",
     DROPPED: ":restored :retention :version :public :discarded :edits :supplanted",
     COPIED: "renamed-from :checksum :etag :imported :meta: :part-checksums :parts :tag: :upload :crc",
 }
@@ -25,12 +26,21 @@ EXPECTED = {name: row for row, names in GROUPS.items() for name in names.split()
 TRAITS = {
     Trait.NEVER_RETAINED: ":locked",
     Trait.RETAINED_ONLY_IN_VERSION: ":unfinished :version :retention",
-    Trait.REMOVED_BY_RESTORE: ":retained :supplanted :discarded :noncurrent-since :unfinished :inherited",
+    Trait.REMOVED_BY_RESTORE: ":outdated :retained :supplanted :discarded :noncurrent-since :unfinished :inherited",
     Trait.NOT_ROLLED_BACK: ":locked :lineage",
     Trait.KEPT_IN_TRACE: ":access :lineage :restored :edits :moved :supplanted :noncurrent-since",
     Trait.LISTED: ":version :etag :checksum",
     Trait.DESCRIBES_BYTES: ":stored :etag :checksum :parts :part-checksums :imported",
+    Trait.DIRECTORY_SETTING: ":access :published :storage :quota :quota-of-children :limited-at :history "
+    ":kept-since :withdrawn :reader-periods :ignored-mode :closed-at :versioning :implicit :settings :sharing",
+    Trait.NOT_IN_OUTDATED: ":access :published :settings",
 }
+
+# A directory that replaces another does not inherit these. They belong to files, items, the root or its own past.
+NOT_DIRECTORY_SETTINGS = (
+    ":locked :stored :topology :encryption :writer :lineage :series :outdated :retained :moved :noncurrent-since "
+    ":unfinished :resumable :inherited :arrived"
+)
 
 # Strings that only look like attributes, by the start of their file's path.
 OTHER_NAMES = {
@@ -60,6 +70,12 @@ def test_treatment(name):
     file = Inode(**dict.fromkeys(Inode.__struct_fields__) | {"path": "/f", "headers": headers})
     assert with_new_headers(file, None) == (headers if treatment == KEPT else None)
     assert of_content(headers) == (headers if treatment == COPIED else None)
+
+
+def test_each_attribute_of_an_inode_is_a_directory_setting_or_not():
+    assert set(GROUPS[KEPT].split()) - set(names_with(Trait.DIRECTORY_SETTING)) == set(
+        NOT_DIRECTORY_SETTINGS.split()
+    )
 
 
 def test_traits():

@@ -269,14 +269,19 @@ class Clients:
     def _below(self, path):
         return [each for each in self.contents if f"{each}/".startswith(f"{path}/")]
 
-    async def _move(self, source, destination):
+    async def _move(self, source, destination, **options):
         if not self._below(source) or f"{destination}/".startswith(f"{source}/"):
             return
         self._cluster.log(f"move {source} to {destination}")
         moved = {destination + path.removeprefix(source): self.contents[path] for path in self._below(source)}
         changes = dict.fromkeys(self._below(source) + self._below(destination)) | moved
         request = MoveRequest(
-            source=source, destination=destination, overwrite=True, overwrite_tree=True, create_parents=True
+            source=source,
+            destination=destination,
+            overwrite=True,
+            overwrite_tree=True,
+            create_parents=True,
+            **options,
         )
         node = self._node()
         await self._change(node, node.server.filesystem.session(ADMIN).move(request), changes)
@@ -285,7 +290,8 @@ class Clients:
         await self._move(self._path(), self._path())
 
     async def move_directory(self):
-        await self._move(*self._random.sample(DIRECTORIES, 2))
+        source, destination = self._random.sample(DIRECTORIES, 2)
+        await self._move(source, destination, replace_directory=source < destination)
 
     async def move_during_walk(self):
         """Change the goal of all files, and move the last one or its directory ahead of those that were updated."""

@@ -17,6 +17,8 @@ UNRELEASED = {
     "attribute :noncurrent-since",
     "attribute :ignored-mode",
     "attribute :limited-at",
+    "attribute :outdated",
+    "attribute :series",
     "field About.is_stand_in",
     "field About.keep",
     "field About.undecided",

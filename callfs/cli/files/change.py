@@ -162,17 +162,33 @@ def _hint_if_local(source: RemotePath, arguments: tuple[str, ...]) -> AbstractCo
 @click.argument("sources", nargs=-1, metavar="[NAME:]SOURCE...")
 @click.argument("target", required=False, metavar="[NAME:]TARGET")
 @click.option("-f", "--force", "--overwrite", is_flag=True, help="Overwrite existing files.")
-def mv(sources: tuple[str, ...], target: str | None, force: bool) -> None:
+@click.option(
+    "-T",
+    "--no-target-directory",
+    "is_name",
+    is_flag=True,
+    help="Treat TARGET as the new name, even if it is a directory.",
+)
+@click.option("--replace-directory", is_flag=True, help="With -T, replace a directory that has content.")
+def mv(sources: tuple[str, ...], target: str | None, force: bool, is_name: bool, replace_directory: bool) -> None:
     """
     Move or rename files and directories on a server.
 
     Each move is atomic, regardless of the size of the directory. If TARGET is a directory or ends with '/', the
     sources are moved into it. Otherwise TARGET is the new name. Notes on standard error say who gains or loses
     access, and whether links end.
+
+    With -T --replace-directory, readers see the old TARGET or the new one, and never a gap. TARGET keeps its owner,
+    grants, policy and links, and its old content goes to the trash.
     """
     with report_failures("mv") as failures:
+        if replace_directory and not is_name:
+            raise UsageFailure("--replace-directory needs -T, which makes TARGET the directory to replace")
+        if is_name and len(sources) > 1:
+            raise UsageFailure("-T takes one source, because TARGET is its new name")
+        exists_hint = f"{FORCE_HINT}, or --replace-directory to replace a directory" if is_name else FORCE_HINT
         servers = Servers()
-        pairs = _pairs(servers, sources, require_target("mv", sources, target, "/archive/"), failures)
+        pairs = _pairs(servers, sources, require_target("mv", sources, target, "/archive/"), failures, is_name)
 
         def move(source: RemotePath) -> Moved:
             destination = pairs[source]
@@ -180,20 +196,30 @@ def mv(sources: tuple[str, ...], target: str | None, force: bool) -> None:
                 raise UsageFailure("source and target must be on the same server; use 'callfs cp' and then 'rm'")
             if normpath(source.path) == normpath(destination.path):
                 raise UsageFailure(f"{source.path} is already there; choose another target")
-            with hint(() if force else FileAlreadyExists, FORCE_HINT), _hint_if_local(source, sources):
-                return servers.client(source).move_and_report(source.path, destination.path, overwrite=force)
+            with (
+                hint(() if force or replace_directory else FileAlreadyExists, exists_hint),
+                hint(
+                    DirectoryNotEmpty if is_name else (), "use --replace-directory to replace it with its content"
+                ),
+                _hint_if_local(source, sources),
+            ):
+                return servers.client(source).move_and_report(
+                    source.path, destination.path, overwrite=force, replace_directory=replace_directory
+                )
 
         for source, moved in attempt_all(move, pairs, failures.add, paths=lambda each: [each.key, pairs[each].key]):
-            _note_access(pairs[source].path, moved, failures)
+            _note_access(
+                pairs[source].path, moved, failures, source.path if replace_directory else "the replaced file"
+            )
 
 
-def _note_access(path: str, moved: Moved, failures: Failures) -> None:
+def _note_access(path: str, moved: Moved, failures: Failures, unlinked: str) -> None:
     if moved.gains:
         failures.note(f"{path} is now shared with {', '.join(map(str, moved.gains))}")
     if moved.loses:
         failures.note(f"{path} is no longer shared with {', '.join(map(str, moved.loses))}")
     if moved.links_ended:
-        failures.note(f"{path}: the links to the replaced file have ended ({moved.links_ended})")
+        failures.note(f"{path}: the links to {unlinked} have ended ({moved.links_ended})")
 
 
 def _note_local_paths(servers: Servers, sources: tuple[str, ...], target: str, failures: Failures) -> None:
@@ -228,14 +254,20 @@ def _note_local_paths(servers: Servers, sources: tuple[str, ...], target: str, f
 
 
 def _pairs(
-    servers: Servers, sources: tuple[str, ...], last: str, failures: Failures
+    servers: Servers, sources: tuple[str, ...], last: str, failures: Failures, is_name: bool = False
 ) -> dict[RemotePath, RemotePath]:
-    """Return the destination path of each source."""
+    """
+    Return the destination path of each source.
+
+    :param is_name: whether the target is the new name even if it is a directory.
+    """
     target = parse(last)
     suggest_home_if_denied(failures, servers, target)
     _note_local_paths(servers, sources, last, failures)
     matches = servers.glob_all(sources, failures)
-    if servers.is_directory(target):
+    if is_name and len(matches) > 1:
+        raise UsageFailure(f"-T takes one source, but {sources[0]} matches {len(matches)}")
+    if not is_name and servers.is_directory(target):
         check_unique_names(each.name for each in matches)
         return {each: RemotePath(target.server, target.join(each.name)) for each in matches}
     if len(matches) > 1 or len(set(sources)) > 1:

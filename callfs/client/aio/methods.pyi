@@ -175,7 +175,13 @@ class AsyncMethods:
         self, path: ServerPath, *, private: bool = ..., if_private: ServerPath | None = ...
     ) -> bool: ...
     async def move(
-        self, source: ServerPath, path: ServerPath, *, overwrite: bool = ..., if_match: str | None = ...
+        self,
+        source: ServerPath,
+        path: ServerPath,
+        *,
+        overwrite: bool = ...,
+        replace_directory: bool = ...,
+        if_match: str | None = ...,
     ) -> None: ...
     async def move_and_report(
         self,
@@ -183,6 +189,7 @@ class AsyncMethods:
         path: ServerPath,
         *,
         overwrite: bool = ...,
+        replace_directory: bool = ...,
         if_match: str | None = ...,
         if_readable: bool = ...,
         if_private: ServerPath | None = ...,

@@ -16,6 +16,7 @@ from callfs.metadata.history.items import Kind
 from callfs.metadata.history.lineage import document_id, was_in_place
 from callfs.metadata.history.periods import end_of_period
 from callfs.metadata.history.policy import SECOND
+from callfs.metadata.history.series import joined_after
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Inode, Principal
 from callfs.permissions import OTHERS_MAY_READ, is_in_scope
@@ -69,6 +70,8 @@ class Renames:
             timeline.in_place() is timeline.live or isinstance(moved, FoundItem)
         ):
             return False
+        if isinstance(moved, Inode):
+            check_has_own_settings(moved, departure)
         if not (dry_run and await self._regains_content(departure, moved)):
             await self._check_reveals_nothing(departure, moved)
         if not dry_run:
@@ -157,6 +160,8 @@ class Renames:
     async def _is_covered(self, departure: FoundItem, timeline: Timeline) -> bool:
         """Return whether a path has the entry of that time, or an item that the rollback restores there."""
         entry, in_place = departure.inode, timeline.in_place()
+        if in_place and timeline.live and timeline.live.id == entry.id and joined_after(timeline.live, self._to):
+            return entry.created_at > self._to  # it gets the entries of the directory that it has replaced
         if in_place is None or entry.is_directory or in_place.is_directory:
             return in_place is not None and in_place.id == entry.id
         if end_of_period(entry, departure.retained.at, self._to):
@@ -253,6 +258,12 @@ class Renames:
         free = await displaced_path(self._context.metadata, path)
         await self._move(MoveRequest(source=path, destination=free))
         return free
+
+
+def check_has_own_settings(moved: Inode, departure: FoundItem) -> None:
+    """Refuse to undo the move by which a directory has replaced another, whose settings it would take along."""
+    if joined_after(moved, departure.retained.at - 1):
+        raise Conflict(f"it has replaced {moved.path}, and has its grants, policy and links now")
 
 
 async def displaced_path(metadata: IMetadataStore, path: str) -> str:

@@ -67,6 +67,7 @@ from callfs.metadata.history.items import HISTORY_PATH, ITEM_DEPTH, Kind, index_
 from callfs.metadata.history.lineage import was_in_place
 from callfs.metadata.history.periods import NEVER, end_of_period, was_changed_since, was_in_history
 from callfs.metadata.history.policy import SECOND, firm_keep, kept_since, own_history, rule_of
+from callfs.metadata.history.series import joined_after, staged_path
 from callfs.metadata.history.traces import NO_NAME, Cause, Trace
 from callfs.metadata.records import truncated
 from callfs.model import Inode, Level, Principal
@@ -708,14 +709,19 @@ class Rollback:
         if not access.level_at(path):
             return
         if not access.inode.is_directory:
-            await self._check_live_file(access.inode)
+            await self._check_live_file(access.inode, staged_path(access.chain, self._to) is not None)
             return
         after: str | None = start[0] if start else ""
+        # The directories that have replaced others since the time. Those before the cursor are found through it.
+        ancestors = await context.metadata.get_chain(after) if after else access.chain
+        published = {each.path for each in ancestors if joined_after(each, self._to)}
         while after is not None:
             page = await list_page(context, principal, path, True, None, after, _PAGE_SIZE)
             for inode in page.entries:
+                if joined_after(inode, self._to):
+                    published.add(inode.path)
                 if not inode.is_directory:
-                    await self._check_live_file(inode)
+                    await self._check_live_file(inode, not published.isdisjoint(paths.ancestors(inode.path)))
                 elif self._was_off((inode,)) or (
                     (keep := own_history(inode).keep) is not None and not self._reaches(keep)
                 ):
@@ -728,15 +734,17 @@ class Rollback:
         if directory.created_at <= self._to and not firm_keep(chain, self._context.now()):
             self.steps.append(Step(directory.path, True, None, _SHORT_KEEP))
 
-    async def _check_live_file(self, file: Inode) -> None:
-        if end_of_period(file, NEVER, self._to) is not None:
+    async def _check_live_file(self, file: Inode, may_be_staged: bool) -> None:
+        """:param may_be_staged: whether an ancestor has replaced another directory since the time."""
+        if end_of_period(file, NEVER, self._to) is not None and not may_be_staged:
             return
         timeline = await self._timeline(file.path)
         if timeline.in_place() is not None:
             return  # the pass over the history has reported it
+        would_move_back = self._dry_run and self._undoes_renames and file.created_at <= self._to
         if timeline.live is not None and timeline.witness_of_loss() is timeline.live:
             await self._report_no_version(file.path)
-        elif not (self._dry_run and self._undoes_renames and file.created_at <= self._to):  # it would move back
+        elif timeline.was_staged or not would_move_back:
             self.newer += 1
 
 

@@ -18,6 +18,7 @@ from callfs.metadata.history.periods import (
     was_in_history,
     with_inherited_gaps,
 )
+from callfs.metadata.history.series import staged_path
 from callfs.metadata.history.traces import SUMMARY_NAME, Cause
 from callfs.model import Inode
 from callfs.permissions import OTHERS_MAY_READ
@@ -33,11 +34,13 @@ class Timeline:
 
     :param live: the inode at the path now.
     :param versions: the relevant items that were retained since, newest first.
+    :param was_staged: whether the live inode has come with a directory that has replaced another since.
     """
 
     at: int
     live: Inode | None
     versions: Sequence[FoundItem]
+    was_staged: bool = False
 
     def in_place(self) -> Inode | None:
         """
@@ -46,7 +49,7 @@ class Timeline:
         Periods overlap during an upload, and after a move. The one that ends first is the one that was in place.
         """
         candidates = [(each.inode, each.retained.at, each.retained.file_id) for each in self.versions]
-        candidates += [(self.live, NEVER, self.live.id)] if self.live else []
+        candidates += [(self.live, NEVER, self.live.id)] if self.live and not self.was_staged else []
         ranked = []
         for inode, ended_at, file_id in candidates:
             if end := end_of_period(inode, ended_at, self.at):
@@ -87,6 +90,8 @@ def _is_witness(inode: Inode, at: int) -> bool:
 
 def target_of(item: FoundItem, at: int) -> str:
     """Return where a rollback puts an item: under the name that it had at the time, or else where its file is."""
+    if (staged := staged_path(item.place.slot, at)) is not None:
+        return staged
     if item.place.slot_path != (former := item.place.former_paths[0]) and not any(
         lineage_of(each).stay for each in item.place.slot[:-1]
     ):
@@ -177,4 +182,4 @@ async def read_timeline(reader: ItemReader, path: str, at: int, also: Sequence[s
                 if is_relevant or (is_changed and not has_changed):
                     found.append(item)
                 has_changed |= is_changed
-    return Timeline(at, live, found)
+    return Timeline(at, live, found, staged_path(chain, at) is not None)

@@ -24,6 +24,7 @@ from callfs.fs.types import MoveRequest
 from callfs.grants import USER, without_later_grants
 from callfs.metadata.commands import Move
 from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.decisions.namespace.directory_succession import with_settings_of
 from callfs.metadata.decisions.namespace.moving_out import check_may_move_out
 from callfs.metadata.decisions.namespace.readers import Predecessor, Readers, Relation, decide_readers
 from callfs.metadata.decisions.namespace.replacing import succession_of_move
@@ -122,6 +123,10 @@ class Previews:
             access.inode.path == request.source and access.may_delete() and reads(principal, access.chain[:-1])
         ):
             checked(access, request.source, Level.READ)
+        if request.replace_directory and (target := await access_to(context.metadata, principal, path)).level_at(
+            path
+        ):
+            return await self._of_replacement(principal, access.chain, target.chain)
         lookup = await self._destination(principal, path, request.overwrite)
         command = Move(
             at=context.now(),
@@ -143,6 +148,17 @@ class Previews:
         preview.loses |= await self._only_in(principal, before, after)
         preview.needs_manage = await self._needs_manage(access, lookup)
         return preview
+
+    async def _of_replacement(
+        self, principal: Principal, source: Sequence[Inode], chain: Sequence[Inode]
+    ) -> Preview:
+        """Return the effects of a directory that takes the place and the settings of the last one of a chain."""
+        before, replaced = await self._current(principal, source), await self._current(principal, chain)
+        successor = replace(with_settings_of(source[-1], chain[-1]), id=chain[-1].id, path=chain[-1].path)
+        after = await self._future(principal, (*chain[:-1], successor), replaced)
+        loses = await self._only_in(principal, before, after) | await self._only_in(principal, replaced, after)
+        gains = await self._only_in(principal, after, before)
+        return Preview(gains=gains, loses=loses, is_private=is_private(successor.mode))
 
     async def _of_copy(self, principal: Principal, source: str, path: str, overwrite: bool, share: bool) -> Preview:
         before = await self._readable(principal, source)

@@ -5,7 +5,7 @@ Each is a record, so that it is not read with every path. The bucket's ``:settin
 """
 
 from callfs.metadata.commands import Command
-from callfs.metadata.records import RecordKind
+from callfs.metadata.records import DropRecords, RecordKind, key_range
 from callfs.metadata.system_attributes import SETTINGS
 from callfs.model import Inode, Principal
 
@@ -24,6 +24,12 @@ def record_name(name: str, bucket_id: str) -> str:
 def setting_names(bucket: Inode) -> list[str]:
     """Return the names of the settings that a bucket has."""
     return bucket.headers.get(SETTINGS, "").split() if bucket.headers else []
+
+
+def drop_settings(bucket: Inode) -> list[DropRecords]:
+    """Return the effects that delete the settings of a directory that is being removed or replaced."""
+    keys = [BUCKET_SETTINGS.prefix + record_name(name, bucket.id) for name in setting_names(bucket)]
+    return [DropRecords(*key_range(key)) for key in keys]
 
 
 def has_default_encryption(bucket: Inode) -> bool:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from callfs.grants import settings_of
+from callfs.metadata.buckets.settings import drop_settings
 from callfs.metadata.commands import (
     AbandonBlobs,
     AddRecords,
@@ -52,7 +53,6 @@ from callfs.metadata.commands import (
     WriteRecords,
 )
 from callfs.metadata.decisions.buckets import directories, multipart, publishing, settings, versions
-from callfs.metadata.decisions.buckets.settings import drop_settings
 from callfs.metadata.decisions.effects import AddInode, Decision, Effect, RemoveInode
 from callfs.metadata.decisions.encryption import set_encryption
 from callfs.metadata.decisions.facts import Facts

@@ -3,6 +3,7 @@ The places where retained entries belong now, after the moves of their files and
 
 An item records the IDs of its ancestors, and belongs below the deepest one that still exists. If that one is in the
 history too, the same rule applies to it. An earlier version belongs to the newest file of its document.
+Likewise, a directory that another has replaced has the place and the readers of the newest one in its series.
 """
 
 from collections.abc import Sequence
@@ -12,6 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from callfs import paths
+from callfs.grants import ACCESS_ATTRIBUTE
 from callfs.metadata.history.items import (
     ITEM_DEPTH,
     VERSION_KIND,
@@ -24,10 +26,12 @@ from callfs.metadata.history.items import (
     retained_of,
 )
 from callfs.metadata.history.lineage import FATES, document_id, lineage_of
+from callfs.metadata.history.series import joined_after, membership_of, outdated_in
 from callfs.metadata.records import RecordKind, Row
-from callfs.metadata.system_attributes import RETAINED, UNFINISHED, VERSIONING
-from callfs.model import ROOT_INODE, Inode
+from callfs.metadata.system_attributes import RETAINED, UNFINISHED, VERSIONING, with_attribute
+from callfs.model import DIRECTORY_MODE, ROOT_INODE, Inode
 from callfs.permissions import OTHERS_MAY_READ, PRIVATE_FILE_MODE
+from callfs.sharing import closed, is_private
 
 CLOSED_MODE = 0o700
 _MAX_NESTING = 100
@@ -58,7 +62,7 @@ class Place(msgspec.Struct, frozen=True):
         bucket, ``slot`` with the mode and owner from :func:`as_private_as_file`, if they differ. Likewise for an
         unfinished upload whose target is private.
     :param origin: the entry's former ancestors, if they differ. They have their current grants, and are closed if
-        they were then.
+        they were then. One that has since replaced another directory has no grants, because they are that one's.
     """
 
     left_at: int
@@ -119,6 +123,7 @@ def locate(lookups: Lookups, hidden: Sequence[Inode]) -> Place:
     has_changed = tuple(each.id for each in ancestors[1:]) != retained.ancestor_ids or any(
         depth >= len(ancestors) or ancestors[depth].mode & OTHERS_MAY_READ for depth, _ in retained.closed
     )
+    has_changed = has_changed or any(joined_after(each, retained.at) for each in ancestors)
     origin = _origin(lookups, retained, slot[0]) if has_changed else None
     place = Place(left_at(item), tuple(former_paths), slot, file, origin)
     for entry in hidden[1:]:
@@ -199,6 +204,11 @@ def _is_earlier_version(inode: Inode) -> bool:
 
 
 def _slot(lookups: Lookups, hidden: Sequence[Inode], nesting: int) -> Sequence[Inode]:
+    if outdated_in(hidden[0]) is not None:
+        successor = successor_of(lookups, hidden[0])
+        hidden = (_with_readers_of_series(lookups, hidden[0]), *hidden[1:])
+        if (place := current_chain(lookups, successor, nesting)) is not None:
+            return (*place[:-1], *_moved_to(place[-1].path, hidden))
     retained = retained_of(hidden[0])
     ids, former = retained.ancestor_ids, tuple(paths.ancestors(retained.path))
     live = lookups.chain(former[-1])
@@ -213,10 +223,45 @@ def _slot(lookups: Lookups, hidden: Sequence[Inode], nesting: int) -> Sequence[I
     gone = [
         _closed(base + former[each][start:], owner)
         for each in range(depth + 1, len(former))
-        if (owner := _private_to(lookups, retained, each)) is not None
+        if (owner := _private_to(lookups, retained, each) or _successor_private_to(live, retained, each))
+        is not None
     ]
-    path, top = base + retained.path[start:], len(hidden[0].path)
-    return (*chain, *gone, *(replace(inode, path=path + inode.path[top:]) for inode in hidden))
+    return (*chain, *gone, *_moved_to(base + retained.path[start:], hidden))
+
+
+def _moved_to(path: str, hidden: Sequence[Inode]) -> list[Inode]:
+    top = len(hidden[0].path)
+    return [replace(inode, path=path + inode.path[top:]) for inode in hidden]
+
+
+def successor_of(lookups: Lookups, item: Inode) -> Inode | None:
+    """Return the newest directory of the series in which an item was replaced, unless it is gone or has left it."""
+    series_id = str(outdated_in(item))
+    fate = FATES.get(lookups, series_id)
+    newest = None if fate is None else lookups.inode(fate.value.inode_id)
+    membership = None if newest is None else membership_of(newest)
+    return newest if membership is not None and membership.series_id == series_id else None
+
+
+def _with_readers_of_series(lookups: Lookups, directory: Inode) -> Inode:
+    """Return a directory with the owner and the grants of its successor, if it has one, and as private as that."""
+    if (series_id := outdated_in(directory)) is None:
+        return directory
+    if (successor := successor_of(lookups, directory)) is not None:
+        mode = closed(directory.mode) if is_private(successor.mode) else directory.mode
+        grants = (successor.headers or {}).get(ACCESS_ATTRIBUTE)
+        return with_attribute(replace(directory, mode=mode, owner=successor.owner), ACCESS_ATTRIBUTE, grants)
+    series = FATES.get(lookups, series_id)
+    last = None if series is None else FATES.get(lookups, series.value.inode_id)
+    if last is None or last.value.private_to is None:
+        return directory
+    return replace(directory, mode=closed(directory.mode), owner=last.value.private_to)
+
+
+def _successor_private_to(live: Sequence[Inode], retained: Retained, depth: int) -> str | None:
+    """Return the owner of a private directory that has replaced a former ancestor that is gone."""
+    is_closed = depth < len(live) and is_private(live[depth].mode) and joined_after(live[depth], retained.at)
+    return live[depth].owner if is_closed else None
 
 
 def _private_to(lookups: Lookups, retained: Retained, depth: int) -> str | None:
@@ -255,7 +300,11 @@ def _origin(lookups: Lookups, retained: Retained, root: Inode) -> Sequence[Inode
     for depth, path in list(enumerate(paths.ancestors(retained.path)))[1:]:
         is_recorded = depth <= len(retained.ancestor_ids)
         if is_recorded and (directory := lookups.inode(retained.ancestor_ids[depth - 1])) is not None:
-            chain.append(replace(directory, mode=CLOSED_MODE) if depth in dict(retained.closed) else directory)
+            directory, owner = _with_readers_of_series(lookups, directory), dict(retained.closed).get(depth)
+            if joined_after(directory, retained.at):
+                as_then = replace(directory, mode=DIRECTORY_MODE, owner=owner or directory.owner)
+                directory = with_attribute(as_then, ACCESS_ATTRIBUTE, None)
+            chain.append(directory if owner is None else replace(directory, mode=CLOSED_MODE))
         elif (owner := _private_to(lookups, retained, depth)) is not None:
             chain.append(_closed(path, owner))
     return chain

@@ -348,6 +348,25 @@ def test_share_prints_addresses_again(run, home):
     run("share", home, "--end", "--addresses", status=2)
 
 
+def test_mv_replaces_a_directory_only_on_request(run: Run, files: Client, home: str) -> None:
+    new, site = f"{home}/new", f"{home}/site"
+    files.write(f"{new}/1", b"")
+    run("mv", "-T", "--replace-directory", new, site)
+    files.write(f"{new}/2", b"")
+    files.share(new)
+    for options in (["-T"], ["-T", "--force"]):
+        assert "--replace-directory" in run("mv", *options, new, site, status=5).stderr
+    assert "needs -T" in run("mv", "--replace-directory", new, site, status=2).stderr
+    for sources in ([new, site], [f"{home}/*"]):
+        assert "one source" in run("mv", "-T", *sources, f"{home}/other", status=2).stderr
+    assert run("ls", "-r", site).stdout == "1\n"
+    assert f"the links to {new} have ended (1)" in run("mv", "-T", "--replace-directory", new, f"{site}/").stderr
+    assert run("ls", "-r", home).stdout.split() == ["site/", "site/2"]
+    files.mkdir(new)
+    run("mv", "-Tf", site, new)
+    assert run("ls", "-r", home).stdout.split() == ["new/", "new/2"]
+
+
 def test_mv_reports_changes_of_access(run: Run, files: Client, home: str) -> None:
     for name in ("a", "team/a"):
         files.write(f"{home}/{name}", b"")

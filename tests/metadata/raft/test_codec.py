@@ -22,7 +22,7 @@ from callfs.metadata.raft.codec import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "b3d95afdd83edaeaedbc4e4ee2825a93719079cbb916e2524a23f6b367f8ec14"
+WIRE_FORMAT = "a82e674ebc15b77d8717fa691c8fd62817b2410736c985d459b740f73df418f7"
 """
 Of all kinds and their fields. A change needs a new format, and perhaps a conversion in
 ``callfs/migrations/raft/commands.py``; see "Change the format" in ``docs/extending.rst``. Then update this digest.

@@ -18,11 +18,13 @@ from callfs.errors import Conflict, PermissionDenied
 from callfs.fs.history.limited.contents import Contents
 from callfs.fs.history.limited.entries import Entries, Entry, is_earlier_content
 from callfs.fs.history.limited.selection import Selection
+from callfs.fs.history.renames import check_has_own_settings
 from callfs.fs.history_items import FoundItem
 from callfs.grants import settings_of
 from callfs.metadata.decisions.namespace.moving_out import check_may_move_out
 from callfs.metadata.history.authors import LastMove, origin_of
 from callfs.metadata.history.items import is_unfinished
+from callfs.metadata.history.series import membership_of, outdated_in
 from callfs.metadata.history.traces import Cause
 from callfs.model import ROOT_INODE, Inode, Level, Principal
 from callfs.permissions import Access
@@ -315,6 +317,7 @@ class Placements:
             raise Conflict(WAS_PRIVATE)
         if departure is None or departure is entry.item:
             return
+        check_has_own_settings(entry.chain[-1], departure)
         check_may_move_out(source, ancestors, 0, self._now)
         if leaves_private(former_ancestors(entry.item) if entry.item else entry.chain[:-1], spot.chain) and (
             entry.inode.is_directory or (await self._contents.judge(entry)).since > departure.retained.at
@@ -383,7 +386,9 @@ class Placements:
     async def _lose(self, entry: Entry, winner: Entry, spot: Spot) -> Placement:
         """Return the verdict on an entry whose name belongs to another."""
         staying = dataclasses.replace(await self._staying(entry), claimed=spot.path)
-        if _is_plain_directory(entry.inode) and _is_plain_directory(winner.inode):
+        series = membership_of(winner.inode)
+        is_successor = series is not None and series.series_id == outdated_in(entry.inode)
+        if is_successor or (_is_plain_directory(entry.inode) and _is_plain_directory(winner.inode)):
             inner = Spot(winner.inode.path, (*spot.chain[:-1], replace(winner.inode, path=spot.path)))
             kept = f"a newer directory has this name, and gets the entries; {_where(staying)}"
             return dataclasses.replace(staying, inner=inner, kept=kept)

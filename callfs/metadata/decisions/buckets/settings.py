@@ -14,7 +14,6 @@ from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.tree.lookup import check_may_manage, existing_entry
 from callfs.metadata.records import MAX_VALUE_BYTES, DropRecords, key_range
 from callfs.metadata.system_attributes import SETTINGS, with_attribute
-from callfs.model import Inode
 from callfs.runtime.quantities import size_text
 
 MAX_SETTING_BYTES = MAX_VALUE_BYTES - 16
@@ -34,12 +33,6 @@ def set_bucket_setting(command: SetBucketSetting, facts: Facts) -> Decision:
         names.add(command.name)
     changed = with_attribute(bucket, SETTINGS, " ".join(sorted(names)) or None)
     return Decision(None, (ChangeInode(replace(changed, generation=bucket.generation + 1)), *effects))
-
-
-def drop_settings(bucket: Inode) -> list[Effect]:
-    """Return the effects that delete the settings of a directory that is being removed."""
-    keys = [BUCKET_SETTINGS.prefix + record_name(name, bucket.id) for name in setting_names(bucket)]
-    return [DropRecords(*key_range(key)) for key in keys]
 
 
 DECISIONS: Mapping[type[Command[Any]], Callable[[Any, Facts], Decision]] = {SetBucketSetting: set_bucket_setting}

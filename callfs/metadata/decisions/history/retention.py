@@ -46,6 +46,7 @@ from callfs.metadata.storage.topology import NO_TOPOLOGY, topology_of
 from callfs.metadata.system_attributes import (
     INHERITED_STORAGE,
     NONCURRENT_SINCE,
+    OUTDATED,
     RETAINED,
     STORED,
     Trait,
@@ -57,6 +58,7 @@ from callfs.permissions import OTHERS_MAY_READ
 
 _LISTED = names_with(Trait.LISTED)
 _NOT_IN_VERSIONS = names_with(Trait.NEVER_RETAINED)
+_NOT_IN_OUTDATED = names_with(Trait.NOT_IN_OUTDATED)
 _NOT_IN_OTHER_ITEMS = _NOT_IN_VERSIONS + names_with(Trait.RETAINED_ONLY_IN_VERSION)
 
 
@@ -202,6 +204,8 @@ def _as_item(
     if kind is Kind.VERSION:
         retained = replace(retained, expires_at=NEVER, position=current_position(facts, inode))
     for name in _NOT_IN_VERSIONS if kind is Kind.VERSION else _NOT_IN_OTHER_ITEMS:
+        headers.pop(name, None)
+    for name in _NOT_IN_OUTDATED if OUTDATED in headers else ():
         headers.pop(name, None)
     is_firm = rule.is_firm or kind is Kind.VERSION
     item = replace(

@@ -38,6 +38,7 @@ from callfs.metadata.history.lineage import (
 )
 from callfs.metadata.history.periods import with_inherited_gaps
 from callfs.metadata.history.policy import SECOND, rule_of
+from callfs.metadata.history.series import membership_of
 from callfs.metadata.history.traces import TRACES, Cause, add_trace
 from callfs.metadata.records import truncated
 from callfs.model import Inode
@@ -72,7 +73,7 @@ def track_move(
     :param ancestors: the existing ancestors of the destination, root first.
     """
     inode, old, at = chain[-1], lineage_of(chain[-1]), command.at
-    former = _with_history(facts, known_paths(chain, inode.path), inode.is_directory)
+    former = _with_history(facts, known_paths(chain, inode.path), inode)
     is_untracked = not (command.records_arrival or former) and old is NO_LINEAGE
     if is_untracked and not rule_of(chain, at).keep and not rule_of(ancestors, at).keep:
         return old, ()
@@ -80,11 +81,14 @@ def track_move(
     return new, _arrivals(at, inode, destination, former)
 
 
-def _with_history(facts: Facts, candidates: Sequence[str], is_directory: bool) -> tuple[str, ...]:
+def _with_history(facts: Facts, candidates: Sequence[str], inode: Inode) -> tuple[str, ...]:
+    def is_needed(path: str) -> bool:
+        # The predecessors of a directory are indexed at its path, like the versions of a file.
+        has_predecessors = membership_of(inode) is not None and has_history(facts, path, False)
+        return has_predecessors or has_history(facts, path, inode.is_directory)
+
     checked = {*candidates[:_MAX_CHECKED_PATHS], *candidates[-_MAX_CHECKED_PATHS:]}
-    return newest_paths(
-        each for each in candidates if each not in checked or has_history(facts, each, is_directory)
-    )
+    return newest_paths(each for each in candidates if each not in checked or is_needed(each))
 
 
 def has_history(facts: Facts, path: str, is_directory: bool) -> bool:
@@ -112,7 +116,7 @@ def track_privacy(facts: Facts, old: Inode, new: Inode, ancestors: Sequence[Inod
     has_history = (
         (versioning_of(ancestors) is not None and not new.is_directory)
         or FATES.get(facts, document_id(new)) is not None
-        or _with_history(facts, known_paths((*ancestors, new), new.path), new.is_directory)
+        or _with_history(facts, known_paths((*ancestors, new), new.path), new)
     )
     return record_fate(document_id(new), new, ancestors) if has_history else ()
 

@@ -46,6 +46,7 @@ from callfs.metadata.decisions.history.tracking import (
     track_privacy,
     track_save,
 )
+from callfs.metadata.decisions.namespace import directory_succession
 from callfs.metadata.decisions.namespace.moving_out import check_may_move_out
 from callfs.metadata.decisions.namespace.readers import BY_CHMOD, copied_mode, mark_after_chmod
 from callfs.metadata.decisions.namespace.replacing import leave_name, local_mode_of, succession_of_move
@@ -70,15 +71,15 @@ from callfs.metadata.decisions.tree.lookup import (
 from callfs.metadata.decisions.tree.preconditions import check_inside, check_preconditions, check_readable
 from callfs.metadata.decisions.tree.properties import property_names
 from callfs.metadata.decisions.tree.publishing import after_move
-from callfs.metadata.decisions.tree.quotas import charged_after_move, check_move_fits
+from callfs.metadata.decisions.tree.quotas import charged_after_move, check_move_fits, check_replacement_fits
 from callfs.metadata.decisions.tree.replaced import replaced_retention, replaced_tree_mark
 from callfs.metadata.decisions.tree.write_locks import check_locks, end_locks
 from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.authors import actor_of, as_succeeded, with_last_move
 from callfs.metadata.history.items import Kind
-from callfs.metadata.history.lineage import Lineage, Stay, stay_of, with_lineage
+from callfs.metadata.history.lineage import Lineage, Stay, lineage_of, stay_of, with_lineage
 from callfs.metadata.history.reader_periods import with_reader_periods
-from callfs.model import Inode, Level, Preconditions
+from callfs.model import Inode, Level, Link, Preconditions
 from callfs.permissions import Access, may_change_owner
 from callfs.publishing import publication_of
 from callfs.sharing import Intent, is_private
@@ -94,6 +95,8 @@ def move(command: Move, facts: Facts) -> Decision:
     if command.attributes.any() and not is_delivery:
         check_may_write(access)
     inode, ancestors = access.inode, access.chain[:-1]
+    if command.replace_directory:
+        directory_succession.check_request(command, inode)
     requested_mode = command.attributes.mode
     if command.readers is Intent.LOCAL and command.destination == command.source:
         command = _with_copied_mode(command, inode)
@@ -106,6 +109,8 @@ def move(command: Move, facts: Facts) -> Decision:
     if inode.is_directory and paths.is_within(command.destination, inode.path):
         raise BadRequest("a directory can't be moved into itself")
     lookup = resolve_path(facts, command.destination, command.principal)
+    if command.replace_directory and lookup.inode is not None:
+        return _replace_directory(command, access, lookup, facts)
     check_destination(command, access, lookup, facts)
     foreign = facts.foreign_entries(inode.id) if inode.is_directory else 0
     check_may_move_out(access, lookup.ancestors, foreign, command.at)
@@ -115,27 +120,14 @@ def move(command: Move, facts: Facts) -> Decision:
         _check_mode(succession.readers.mode, access, facts)
         if local_mode_of(command) is not None and not is_private(succession.readers.mode):
             inode = system_attributes.with_attribute(inode, system_attributes.IGNORED_MODE, BY_CHMOD)
-    check_inside(lookup.ancestors, command.destination, Preconditions(inside=command.destination_inside))
-    check_stays_inside(access.chain, command.destination, command.at)
-    for chain in (access.chain, lookup.chain):
-        check_not_versioned(chain, "nothing can move into, out of or within it; copy the files and delete them")
-    check_readable(access, command.preconditions)
-    check_preconditions(inode, command.preconditions)
-    check_preconditions(lookup.inode, Preconditions(if_match=command.destination_if_match))
-    _check_locks(command, (*ancestors, inode), facts, command.source, renames=True)
-    check_destination_locks(command, lookup, facts)
+    _check_conditions(command, access, lookup, facts)
     check_move_fits(command, inode, lookup.inode, ancestors, lookup.ancestors)
     inode, charges = charge_mover(command, inode, ancestors, lookup.ancestors, facts)
     lineage, tracking = track_move(facts, command, access.chain, command.destination, lookup.ancestors)
     is_aside, vacancy = (False, ()) if succession is None else leave_name(command, access, succession, facts)
     if is_aside:
         lineage = _set_aside(inode, lineage, command.at)
-    actor, moved = actor_of(command.principal), with_lineage(inode, lineage)
-    departure = trace_departure(facts, command.at, actor, access.chain)
-    if departure:
-        moved = as_moved(moved, actor, command.at, inode.path, command.at, command.principal.is_undoing)
-    else:
-        moved = with_last_move(moved, None)
+    moved, departure = _depart(command, with_lineage(inode, lineage), access.chain, facts)
     is_untyped = moved.content_type is None and not moved.is_directory and type_of_name(inode.path) is None
     if is_untyped and command.records_arrival:
         # Many clients upload under a temporary name, such as site.css.filepart.
@@ -144,6 +136,60 @@ def move(command: Move, facts: Facts) -> Decision:
     privacy = track_privacy(facts, inode, moved, lookup.ancestors)
     result = _result(command, moved, lookup.inode, succession, facts)
     return Decision(result, (*charges, *effects, *tracking, *departure, *privacy, *vacancy))
+
+
+def _replace_directory(command: Move, access: Access, lookup: PathLookup, facts: Facts) -> Decision:
+    """Decide a move with ``replace_directory`` whose destination exists. The checks count it as the new parent."""
+    at, inode, ancestors, replaced = command.at, access.inode, access.chain[:-1], lookup.chain[-1]
+    directory_succession.check_may_replace(access, lookup.access, facts, at)
+    _check_takeover(access, lookup.chain, facts)
+    check_may_move_out(access, lookup.chain, facts.foreign_entries(inode.id), at)
+    _check_conditions(command, access, lookup, facts)
+    check_replacement_fits(command, inode, ancestors, lookup.chain)
+    _, charges = charge_mover(command, inode, access.chain, lookup.chain, facts)
+    ended = _count_working(facts.links_of(inode.id), at)
+
+    arrived = _updated_inode(command, after_move(inode, replaced.path, lookup.ancestors), lookup.ancestors[-1].id)
+    moved, outdated, inheriting = directory_succession.succeed_directory(facts, at, inode, arrived, lookup.chain)
+    # The history of both directories is to be found from the new one.
+    own = lineage_of(inode)
+    joined = with_lineage(moved, msgspec.structs.replace(own, paths=(*lineage_of(replaced).paths, *own.paths)))
+    leaving = (*ancestors, msgspec.structs.replace(joined, path=inode.path))
+    lineage, tracking = track_move(facts, command, leaving, replaced.path, lookup.ancestors)
+    lineage = msgspec.structs.replace(lineage, stay=Stay(at, stay_of(replaced).document_since))
+    moved, departure = _depart(command, with_lineage(moved, lineage), access.chain, facts)
+    moved, goal_effects = moved_goals(facts, moved, access.chain, lookup.chain, at)
+    effects = (
+        *charges,
+        *inheriting,
+        *_replacement_effects(command, moved, (*lookup.ancestors, outdated), facts, Kind.REPLACED),
+        TouchDirectory(lookup.nearest_ancestor.id, at),
+        *_arrival_effects(command, inode, moved, ancestors, lookup, facts, goal_effects),
+        *tracking,
+        *departure,
+    )
+    return Decision(Moved(moved, ended, is_private(moved.mode) and not is_private(replaced.mode)), effects)
+
+
+def _check_conditions(command: Move, access: Access, lookup: PathLookup, facts: Facts) -> None:
+    """Check firm retention, versioning, the preconditions and the locks."""
+    check_inside(lookup.ancestors, command.destination, Preconditions(inside=command.destination_inside))
+    check_stays_inside(access.chain, command.destination, command.at)
+    for chain in (access.chain, lookup.chain):
+        check_not_versioned(chain, "nothing can move into, out of or within it; copy the files and delete them")
+    check_readable(access, command.preconditions)
+    check_preconditions(access.inode, command.preconditions)
+    check_preconditions(lookup.inode, Preconditions(if_match=command.destination_if_match))
+    _check_locks(command, access.chain, facts, command.source, renames=True)
+    check_destination_locks(command, lookup, facts)
+
+
+def _depart(command: Move, moved: Inode, source: Sequence[Inode], facts: Facts) -> tuple[Inode, Sequence[Effect]]:
+    """Return an inode that names the trace of its move from the end of a chain, and the effects that record it."""
+    at, actor = command.at, actor_of(command.principal)
+    if not (departure := trace_departure(facts, at, actor, source)):
+        return with_last_move(moved, None), ()
+    return as_moved(moved, actor, at, source[-1].path, at, command.principal.is_undoing), departure
 
 
 def _set_attributes(
@@ -189,8 +235,11 @@ def _result(
     if succession is None or replaced is None:
         return Moved(moved)
     ended = () if succession.readers.gets_links else facts.links_of(replaced.id)
-    working = sum(link.used_at is None and command.at < link.expires_at for link in ended)
-    return Moved(moved, working, is_private(moved.mode) and not is_private(replaced.mode))
+    return Moved(moved, _count_working(ended, command.at), is_private(moved.mode) and not is_private(replaced.mode))
+
+
+def _count_working(links: Sequence[Link], at: int) -> int:
+    return sum(link.used_at is None and at < link.expires_at for link in links)
 
 
 def check_destination_locks(command: Move, lookup: PathLookup, facts: Facts) -> None:
@@ -262,18 +311,18 @@ def check_destination(command: Move, source: Access, lookup: PathLookup, facts: 
         _check_overwrite(command, inode, lookup.access, facts)
     if len(command.destination.encode()) > paths.MAX_PATH_BYTES:
         raise InvalidPath(f"the move would make a path longer than {paths.MAX_PATH_BYTES} bytes")
-    _check_takeover(source, lookup, facts)
+    _check_takeover(source, lookup.ancestors, facts)
     if lookup.inode is not None and paths.depth(command.destination) == 1:
         check_not_protected(lookup.chain, command.at, "replaced")
 
 
-def _check_takeover(source: Access, destination: PathLookup, facts: Facts) -> None:
+def _check_takeover(source: Access, destination: Sequence[Inode], facts: Facts) -> None:
     """Refuse to bring other users' entries under new grants, unless the principal could also delete them."""
     if not source.inode.is_directory or source.may_delete_foreign():
         return
     shared = {
         each.id
-        for each in destination.ancestors
+        for each in destination
         if settings_of(each).grants or publication_of(each).policy or publication_of(each).is_listed
     }
     if shared.difference(ancestor.id for ancestor in source.chain) and facts.foreign_entries(source.inode.id):
@@ -335,22 +384,38 @@ def move_effects(
     moved = with_reader_periods(inode, moved, ancestors, command.at)
     if lookup.inode is not None:
         kind = Kind.OVERWRITTEN if is_save else Kind.REPLACED
-        effects += _replacement_effects(command, moved, lookup, facts, replaced_as or kind)
+        effects += _replacement_effects(command, moved, lookup.chain, facts, replaced_as or kind)
     effects += parents
     effects += changes.record_created(facts, command.at, command.principal.user, parents, lookup.ancestors)
+    return moved, (*effects, *_arrival_effects(command, inode, moved, ancestors, lookup, facts, goal_effects))
+
+
+def _arrival_effects(
+    command: Move,
+    inode: Inode,
+    moved: Inode,
+    ancestors: Sequence[Inode],
+    lookup: PathLookup,
+    facts: Facts,
+    goal_effects: Sequence[Effect],
+) -> tuple[Effect, ...]:
+    """Return the effects that put an entry at its destination, once that is free."""
+    effects: list[Effect] = []
     if inode.is_directory:
         effects.append(MoveTree(inode.path, command.destination))
     effects += (ChangeInode(moved), *goal_effects)
     effects += _record(command, facts, ChangeKind.MOVE, (inode, ancestors), (moved, lookup.ancestors))
     if ancestors[-1].id != lookup.nearest_ancestor.id and not paths.is_hidden(inode.path):
         effects.append(TouchDirectory(ancestors[-1].id, command.at))
-    return moved, (*effects, *_foreign_count_effects(command, inode, moved, ancestors, lookup, facts))
+    return (*effects, *_foreign_count_effects(command, inode, moved, ancestors, lookup, facts))
 
 
-def _replacement_effects(command: Move, moved: Inode, lookup: PathLookup, facts: Facts, kind: Kind) -> list[Effect]:
-    """Return the effects that retain or remove the entry at the destination."""
-    replaced, actor = lookup.chain[-1], actor_of(command.principal)
-    chain = (*lookup.ancestors, as_succeeded(replaced, moved) if kind is Kind.OVERWRITTEN else replaced)
+def _replacement_effects(
+    command: Move, moved: Inode, destination: Sequence[Inode], facts: Facts, kind: Kind
+) -> list[Effect]:
+    """Return the effects that retain or remove the entry at the end of the destination's chain."""
+    (*ancestors, replaced), actor = destination, actor_of(command.principal)
+    chain = (*ancestors, as_succeeded(replaced, moved) if kind is Kind.OVERWRITTEN else replaced)
     item, effects = retain_entry(facts, command.at, actor, chain, kind, command.min_keep)
     if item is not None:
         return effects
@@ -361,7 +426,7 @@ def _replacement_effects(command: Move, moved: Inode, lookup: PathLookup, facts:
         removal = [RemoveInode(replaced, Retention(command.at, command.garbage_not_before_at))]
     else:
         removal = [RemoveInode(replaced, replaced_retention(facts, command.at, command.garbage_not_before_at))]
-    return [*removal, *_record(command, facts, ChangeKind.DELETE, (replaced, lookup.ancestors), None)]
+    return [*removal, *_record(command, facts, ChangeKind.DELETE, (replaced, ancestors), None)]
 
 
 def _succeeds_replaced(command: Move, inode: Inode, lookup: PathLookup) -> bool:

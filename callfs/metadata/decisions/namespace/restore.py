@@ -6,9 +6,9 @@ from msgspec.structs import replace
 
 from callfs import paths
 from callfs.errors import Conflict, FileAlreadyExists, FileNotFound, PermissionDenied
-from callfs.grants import ANYONE, without_grant
+from callfs.grants import ANYONE, settings_of, without_grant
 from callfs.metadata.buckets.versioning import NO_LOCK, outlives_replacement
-from callfs.metadata.commands import Move, Restore, Restored
+from callfs.metadata.commands import AttributeChanges, Move, Restore, Restored
 from callfs.metadata.decisions.effects import (
     AddInode,
     ChangeInode,
@@ -23,6 +23,7 @@ from callfs.metadata.decisions.history.protection import check_not_versioned, ch
 from callfs.metadata.decisions.history.retention import retain_content, retained_inside
 from callfs.metadata.decisions.history.tracking import as_moved, record_fate, track_move
 from callfs.metadata.decisions.history.versions import with_new_version
+from callfs.metadata.decisions.namespace.directory_succession import take_back_settings
 from callfs.metadata.decisions.namespace.grants import SHARED, blocking_flag, unindex
 from callfs.metadata.decisions.namespace.moving_out import check_may_move_out
 from callfs.metadata.decisions.namespace.rename import check_destination, check_destination_locks, move_effects
@@ -30,7 +31,7 @@ from callfs.metadata.decisions.placement.goals import with_current_goal
 from callfs.metadata.decisions.placement.index import reindex
 from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.charges import charge_mover
-from callfs.metadata.decisions.tree.lookup import PathLookup, check_may_delete, resolve_path
+from callfs.metadata.decisions.tree.lookup import PathLookup, check_may_delete, check_may_write, resolve_path
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.quotas import check_move_fits
 from callfs.metadata.decisions.tree.write_locks import check_locks
@@ -38,6 +39,7 @@ from callfs.metadata.feed import ChangeKind
 from callfs.metadata.history.access import ItemAccess, access_to_item, is_own_upload
 from callfs.metadata.history.authors import actor_of, as_restored, is_supplanted, with_last_move
 from callfs.metadata.history.items import (
+    HIDDEN_DIRECTORIES,
     HISTORY_KINDS,
     ITEM_DEPTH,
     Kind,
@@ -48,8 +50,9 @@ from callfs.metadata.history.items import (
 )
 from callfs.metadata.history.lineage import Lineage, Stay, document_id, lineage_of, stay_of, with_lineage
 from callfs.metadata.history.periods import first_since, overwrites_of, with_inherited_gaps, with_new_period
-from callfs.metadata.history.places import Place, locate
+from callfs.metadata.history.places import Place, locate, successor_of
 from callfs.metadata.history.policy import SECOND, rule_of
+from callfs.metadata.history.series import outdated_in
 from callfs.metadata.history.traces import Cause, add_trace
 from callfs.metadata.quotas import charged_to, charged_user, writer_of
 from callfs.metadata.records import SEPARATOR
@@ -74,7 +77,9 @@ def restore(command: Restore, facts: Facts) -> Decision:
     """Decide :class:`Restore`. It is checked as a move from the item's place."""
     hidden, retained, access = _find(command, facts)
     place = access.place
-    if not is_own_upload(command.principal, place):
+    if outdated_in(hidden[-1]) is not None:
+        check_may_write(access.now)  # as for the move that has replaced it
+    elif not is_own_upload(command.principal, place):
         check_may_delete(access.now)
     if access.level < Level.WRITE and place.file is not None and place.file[-1].owner != hidden[-1].owner:
         raise PermissionDenied(f"{command.path} is private to {place.file[-1].owner}, and so are its versions")
@@ -87,7 +92,12 @@ def restore(command: Restore, facts: Facts) -> Decision:
     if not hidden[-1].is_directory or not is_in_place:
         _check_free(command, hidden[-1], lookup)
     check_preconditions(lookup.inode, Preconditions(if_match=command.if_match))
-    inode = hidden[-1]
+    inode, attributes = hidden[-1], AttributeChanges()
+    inheriting: Sequence[Effect] = ()
+    if outdated_in(inode) is not None:  # it has the owner of its successor, and is as private
+        inode, attributes = replace(inode, mode=place.slot[-1].mode), AttributeChanges(owner=place.slot[-1].owner)
+        if is_in_place and (deleted := _deleted_successor(facts, command.principal, inode)) is not None:
+            inode, inheriting = take_back_settings(facts, command.at, inode, deleted)
     for name in names_with(Trait.REMOVED_BY_RESTORE):
         inode = with_attribute(inode, name, None)
     if is_in_place:
@@ -117,6 +127,7 @@ def restore(command: Restore, facts: Facts) -> Decision:
         parent_ids=command.parent_ids,
         garbage_not_before_at=command.at,
         overwrite=command.overwrite,
+        attributes=attributes,
         create_parents=True,
         usage=command.usage,
         # Replaced content is retained even if the policy has since been turned off.
@@ -159,7 +170,7 @@ def restore(command: Restore, facts: Facts) -> Decision:
         effects = tuple(map(_as_stand_in, effects))
     unindexed = unindex_item(hidden[-1]) if len(hidden) == ITEM_DEPTH + 1 else []
     result = Restored(moved, retained.is_partial and moved.is_directory)
-    return Decision(result, (*revoked, *charges, *effects, *unindexed, *versioned, *tracking))
+    return Decision(result, (*inheriting, *revoked, *charges, *effects, *unindexed, *versioned, *tracking))
 
 
 def _find(command: Restore, facts: Facts) -> tuple[Sequence[Inode], Retained, ItemAccess]:
@@ -178,6 +189,15 @@ def _find(command: Restore, facts: Facts) -> tuple[Sequence[Inode], Retained, It
             if (access := access_to_item(command.principal, place)) is not None:
                 return hidden, retained, access
     raise missing
+
+
+def _deleted_successor(facts: Facts, principal: Principal, directory: Inode) -> Inode | None:
+    """Return the successor of a replaced directory, if that is an item that the principal could restore instead."""
+    successor = successor_of(facts, directory)
+    if successor is None or successor.parent_id not in HIDDEN_DIRECTORIES.values():
+        return None
+    access = access_to_item(principal, locate(facts, (successor,)))
+    return successor if access is not None and access.now.may_delete() else None
 
 
 def check_private_ancestors(path: str, place: Place, live: Sequence[Inode]) -> None:
@@ -245,7 +265,8 @@ def _check_directory(command: Restore, facts: Facts, inode: Inode, lookup: PathL
 
 def _without_public_grants(facts: Facts, top: Inode) -> tuple[Inode, Sequence[Effect]]:
     """Return a retained directory without a grant to ``anyone``, and the effects that revoke those below it."""
-    effects: list[Effect] = []
+    # The top may have got its grant only in this command.
+    effects: list[Effect] = [*unindex(top, settings_of(top).grants.keys() & {ANYONE})]
     for record in SHARED.scan(facts, ANYONE + SEPARATOR):
         directory = facts.inode(record.name.rpartition(SEPARATOR)[2])
         if directory is None or not paths.is_within(directory.path, top.path):

@@ -82,7 +82,7 @@ def withdraw(command: Withdraw, facts: Facts) -> Decision:
     if versioning_of(access.place.slot) is not None:
         raise PermissionDenied(f"{placed.path} is in a bucket with S3 versioning, so you cannot take it back")
     mode = closed(inode.mode)
-    effects = _change_effects(inode, with_attribute(replace(inode, mode=mode), WITHDRAWN, "1"))
+    effects = change_retained(inode, with_attribute(replace(inode, mode=mode), WITHDRAWN, "1"))
     if retained_of(hidden[0]).kind is not Kind.OVERWRITTEN:
         effects += track_privacy(facts, placed, replace(placed, mode=mode), ancestors)
     return Decision(None, tuple(effects))
@@ -99,7 +99,7 @@ def revoke_retained(command: RevokeRetained, facts: Facts) -> Decision:
     changed = without_grant(directory, command.subject)
     if command.subject == ANYONE:
         changed = with_attribute(changed, PUBLISHED_ATTRIBUTE, publication_of(directory).ended().encode())
-    return Decision(None, (*_change_effects(directory, changed), *unindex(directory, [command.subject])))
+    return Decision(None, (*change_retained(directory, changed), *unindex(directory, [command.subject])))
 
 
 def _find(command: Withdraw | RevokeRetained, facts: Facts) -> tuple[Sequence[Inode], ItemAccess]:
@@ -112,7 +112,8 @@ def _find(command: Withdraw | RevokeRetained, facts: Facts) -> tuple[Sequence[In
     raise FileNotFound("the entry is no longer in the history; it may have been restored")
 
 
-def _change_effects(old: Inode, new: Inode) -> list[Effect]:
+def change_retained(old: Inode, new: Inode) -> list[Effect]:
+    """Return the effects that change an item, or an entry in one."""
     if new == old:
         return []
     new = replace(new, generation=old.generation + 1)

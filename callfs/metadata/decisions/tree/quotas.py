@@ -29,6 +29,7 @@ from callfs.metadata.quotas import (
     has_child_quota,
     limits_of,
     own_quota,
+    quota_in,
     quotas_along,
     user_account,
     writer_of,
@@ -139,6 +140,18 @@ def check_move_fits(
         arrived = (*destination, replace(inode, path=command.destination))
         demands.append(Demand(NEW_DIRECTORY, inherited, _totals_of(inode, usage), arrived))
     check_demands(command.principal, demands, usage)
+
+
+def check_replacement_fits(command: Move, inode: Inode, source: Sequence[Inode], chain: Sequence[Inode]) -> None:
+    """Like :func:`check_move_fits`, for a directory that gets the quota of the one at the end of a chain."""
+    *ancestors, replaced = chain
+    check_move_fits(command, inode, replaced, source, ancestors, is_returning=True)
+    if (quota := quota_in(ancestors[-1] if has_child_quota(ancestors[-1]) else None, replaced)) == NO_QUOTA:
+        return
+    usage = command.usage or {}
+    require_usage(usage, {inode.id: "", replaced.id: replaced.path})
+    growth = _totals_of(inode, usage) + -_totals_of(replaced, usage)
+    check_demands(command.principal, [Demand(replaced.id, quota, growth, chain)], usage)
 
 
 def _inherited_limits(command: Move, inode: Inode, ancestor: Inode) -> Quota:

@@ -38,6 +38,8 @@ class Change(JsonBody, frozen=True, kw_only=True):
     :param backend: relocate the content to this backend.
     :param instance: relocate the content to this node.
     :param overwrite: replace a file, or an empty directory, at the destination.
+    :param replace_directory: replace the directory at the destination, if there is one, whatever it contains. Its
+        owner, grants, policy and links stay, and its content goes to the trash. The source must be a directory.
     :param create_parents: create missing parent directories of the destination.
     :param mode: octal digits.
     :param content_type: a media type.
@@ -54,6 +56,7 @@ class Change(JsonBody, frozen=True, kw_only=True):
     backend: Annotated[str, documented(enum=["localfs", "s3", "erasure"])] | UnsetType = UNSET
     instance: str | UnsetType = UNSET
     overwrite: bool | UnsetType = UNSET
+    replace_directory: bool | UnsetType = UNSET
     create_parents: bool | UnsetType = UNSET
     mode: Annotated[str, documented(pattern="^[0-7]{3,4}$", examples=["0644"])] | UnsetType = UNSET
     mtime: DateTime | UnsetType = UNSET
@@ -69,7 +72,8 @@ class Changed(Struct):
     The result of a change.
 
     :param path: the new canonical path.
-    :param links_ended: the number of links to the replaced entry that no longer work, if there are any.
+    :param links_ended: the number of links to the replaced entry that no longer work, if there are any. With
+        replace_directory, they are the links to the source.
     :param gains: the new readers after a move to another directory, if there are any. See /v1/readers/preview.
     :param loses: likewise, the former readers. They are also reported if a private entry is renamed over another.
     """
@@ -117,10 +121,13 @@ def move_request(
     relocates = backend is not None or instance is not None
     if destination == source.path and not relocates and not (attributes.any() and change.destination is UNSET):
         raise BadRequest("nothing to change: the file is already at that path and no other change was requested")
+    if change.replace_directory is True and destination == source.path:
+        raise BadRequest("replace_directory needs another name or destination")
     return MoveRequest(
         source=source.path,
         destination=destination,
         overwrite=overwrite or change.overwrite is True,
+        replace_directory=change.replace_directory is True,
         create_parents=change.create_parents is True,
         directory_expected=directory_expected,
         attributes=attributes,

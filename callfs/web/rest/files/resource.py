@@ -314,7 +314,11 @@ class FileResource:
             write_options.refuse_readable(request.headers)
         preview = Preview()
         may_close_replaced = move.overwrite and move.destination != move.source and is_private(inode.mode)
-        if may_close_replaced or paths.parent(move.destination) != paths.parent(move.source):
+        if (
+            may_close_replaced
+            or move.replace_directory
+            or paths.parent(move.destination) != paths.parent(move.source)
+        ):
             preview = await self._filesystem.previews.of_move(request.principal, move)
         try:
             moved = await session.move(move)
