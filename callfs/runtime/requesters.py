@@ -22,7 +22,6 @@ from callfs.errors import ServerBusy
 from callfs.model import Principal
 from callfs.runtime.clock import TOLERANCE
 from callfs.runtime.deferreds import is_settled
-from callfs.telemetry import waits
 from callfs.telemetry.waits import Cause, counted
 
 PATIENCE_SECONDS = 1.0
@@ -219,7 +218,6 @@ def origin() -> Requester | None:
 def detach() -> None:
     """Forget the requester in this coroutine. A background job calls this, because a request may start it."""
     _current.set(None)
-    waits.detach()
 
 
 async def outliving[T](work: Awaitable[T]) -> T:

@@ -28,7 +28,7 @@ from callfs.sftp.access_log import AccessLog
 from callfs.sftp.packets import END, OK, OWNER_ID, Attributes, Malformed, Reader, Reply, Status, Type
 from callfs.sftp.server import Server
 from callfs.sftp.sign_in import Login
-from callfs.telemetry import tracing
+from callfs.telemetry import tracing, waits
 from callfs.telemetry.waits import Waits
 
 MAX_HANDLES = 256
@@ -129,6 +129,7 @@ class Requests:
             if isinstance(opened, _OpenFile):
                 opened.waits.enter()
                 self._report_read(opened, CancelledError())
+        waits.detach()
         await self._server.filesystem.handles.end(self._table)
 
     async def handle(self, packet: bytes, needs_reply: bool = True) -> bytes:

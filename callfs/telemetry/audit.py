@@ -55,6 +55,7 @@ class AuditDetails(msgspec.Struct, omit_defaults=True):
     A route sets each field as soon as it knows the value, so that a refused request is logged in full too.
 
     :param path: the file or directory that the request changes or shares. It is preset from the URL if possible.
+    :param read_path: the entry of a request that is not audited, if the URL does not show it.
     :param source: the origin of a copy to ``path``.
     :param destination: the target of a move or copy of ``path``.
     :param link_of: the user whose link authorized the request.
@@ -70,6 +71,7 @@ class AuditDetails(msgspec.Struct, omit_defaults=True):
     """
 
     path: str | None = None
+    read_path: str | None = None
     source: str | None = None
     destination: str | None = None
     link_of: str | None = None
@@ -84,9 +86,10 @@ class AuditDetails(msgspec.Struct, omit_defaults=True):
     reason: str | None = None
 
     def note_error(self, code: str, message: str) -> None:
-        """Record the error that ended the request."""
-        self.error_code = code
-        self.reason = printable(mask_credentials(message[:_MAX_REASON_CHARACTERS]))
+        """Record the error that ended the request, unless its cause is recorded already."""
+        if self.error_code is None:
+            self.error_code = code
+            self.reason = printable(mask_credentials(message[:_MAX_REASON_CHARACTERS]))
 
 
 _NO_DETAILS = AuditDetails()
@@ -155,8 +158,11 @@ def log_request(log: Logger, summary: RequestSummary, level: LogLevel, more_foll
         event["path"] = summary.path
     if (audit := summary.audit) != _NO_DETAILS:
         event |= msgspec.to_builtins(audit)
+        read_path = event.pop("read_path", None)
         if audit.path is not None:
             event[IS_AUDITED] = True
+        elif read_path is not None:
+            event["path"] = read_path
         if audit.reason is not None:
             event |= {name: mask_credentials(event[name]) for name in PATH_FIELDS if name in event}
     if summary.client_request_id:
@@ -176,7 +182,7 @@ def log_request(log: Logger, summary: RequestSummary, level: LogLevel, more_foll
 def log_slow_request(log: Logger, summary: RequestSummary) -> None:
     """Warn about a request that is still running, and whose response has begun only after ``duration_seconds``."""
     details: dict[str, Any] = {} if summary.waits is None else summary.waits.fields()
-    if path := summary.audit.path or summary.path:
+    if path := summary.audit.path or summary.audit.read_path or summary.path:
         details["path"] = mask_credentials(path)
     if summary.client_request_id:
         details["client_request_id"] = _masked_id(summary.client_request_id)

@@ -56,7 +56,9 @@ def test_a_failure_has_its_path_its_error_and_the_callers_id(node, top):
     alice, missing, file = node.client(), f"{top}/missing", node.client().stored(f"{top}/file")
     token = Holder(node, sign(signing_key(alice), f"{top}/"), in_url=True)
     not_found, in_the_way = (missing, "FILE_NOT_FOUND"), (f"{file}/a", "PARENT_NOT_A_DIRECTORY")
+    link = post_json(alice, "/v1/links/generate", path=top, kind="download", expiry_seconds=60).json()["token"]
     requests = [
+        (lambda given: alice.request("GET", f"/download/{link}/missing", None, given), (missing, "NOT_FOUND")),
         (lambda given: alice.get(missing, headers=given), not_found),
         (lambda given: alice.request("HEAD", f"/v1/files{missing}", None, given), not_found),
         (lambda given: alice.request("PROPFIND", f"/dav{missing}", None, given), not_found),

@@ -7,7 +7,7 @@ from twisted.internet.task import Clock
 
 from callfs.runtime import requesters
 from callfs.runtime.fair_queue import FairQueue, Queues
-from callfs.telemetry.waits import Cause, Waits, counted
+from callfs.telemetry.waits import Cause, Waits, counted, detach
 
 
 def as_request(waits, function, *arguments):
@@ -46,7 +46,7 @@ def test_a_queue_counts_as_a_turn_even_while_it_lasts():
 
 def test_a_background_job_does_not_count():
     async def job():
-        requesters.detach()
+        detach()
         await counted(Cause.METADATA, Deferred())
 
     clock = Clock()

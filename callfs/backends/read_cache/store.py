@@ -27,6 +27,7 @@ from callfs.errors import CallFSError
 from callfs.runtime import requesters
 from callfs.runtime.deferreds import Signal, returns_deferred, with_timeout
 from callfs.runtime.ipc import Procedure
+from callfs.telemetry import waits
 from callfs.telemetry.metrics import Metrics
 
 READ_TIMEOUT_SECONDS = 1.0
@@ -244,6 +245,7 @@ class BlockStore:
     @returns_deferred
     async def _flush(self) -> None:
         requesters.detach()
+        waits.detach()
         self._timer, self._flush_began_seconds, self._is_urgent = None, self._clock.seconds(), False
         batch: _Batch = defaultdict(list)
         for name, blocks in self._queue.items():

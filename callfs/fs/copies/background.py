@@ -29,6 +29,7 @@ from callfs.permissions import is_in_scope
 from callfs.runtime import requesters
 from callfs.runtime.deferreds import Mutex, TaskGroup, returns_deferred
 from callfs.storage.context import microseconds
+from callfs.telemetry import waits
 
 SAVE_INTERVAL_SECONDS = 1.0
 SILENCE_SECONDS = 60.0
@@ -164,6 +165,7 @@ class BackgroundCopies:
 
 async def _copy_detached(selection: Selection, entries: Sequence[Selected]) -> None:
     requesters.detach()
+    waits.detach()
     await selection.copy(entries)
 
 

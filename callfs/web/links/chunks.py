@@ -130,7 +130,7 @@ class LinkChunkResource:
     )
     async def handle(self, request: Request) -> LinkChunks:
         """Begin, continue or finish an upload."""
-        with masked_errors():
+        with masked_errors(request):
             found = await self._whole.admit(request)
             upload = request.query("upload")
             is_chunk = upload is not None and request.header("upload-offset") is not None
@@ -140,7 +140,7 @@ class LinkChunkResource:
                 _refuse_options(request)
             if upload is None:
                 return LinkChunks(await self._begin(request, found), 0)
-        with masked_errors(upload_not_found()):
+        with masked_errors(request, upload_not_found()):
             if not is_chunk and (stored := await result_of(self._whole.single_put(request, found, upload))):
                 return LinkChunks(upload, stored.size, stored)
             if (origin := tracing.current()) is not None:  # another node takes the user from it

@@ -92,7 +92,7 @@ class LinkGate:
     async def serve(self, request: Request, handler: Handler) -> Response:
         """Respond to a request. A POST carries the password. Errors are rendered as an HTML page for browsers."""
         try:
-            with masked_errors():
+            with masked_errors(request):
                 return await (self._unlock if request.method == "POST" else self._open)(request, handler)
         except CallFSError as error:
             if not wants_error_page(request):
@@ -103,6 +103,7 @@ class LinkGate:
     async def _open(self, request: Request, handler: Handler) -> Response:
         lookup = admit(request, self._filesystem, self._limits, is_embedded(request))
         found = await self._find_link(request, lookup)
+        request.audit.read_path = (found.inode.path + request.path).removesuffix("/")
         shows_page = wants_page(request)
         if not self._links.is_unlocked(found, link_cookie(request)):
             if shows_page:
@@ -125,9 +126,11 @@ class LinkGate:
             self._limits.refund_guess(token)  # the password has not been checked
             raise
         if not is_accepted:
-            if _is_browser(request):
-                return html_response(link_page.password_page(site_root(request), "Incorrect password."), 403)
-            raise PermissionDenied("incorrect password for this link")
+            refusal = PermissionDenied("incorrect password for this link")
+            if not _is_browser(request):
+                raise refusal
+            request.audit.note_error(refusal.code, refusal.message)
+            return html_response(link_page.password_page(site_root(request), "Incorrect password."), 403)
         if has_password:
             self._limits.refund_guess(token)
         path = f"{self._base_path}/download/{token}"

@@ -9,6 +9,7 @@ from callfs.config.schema import LimitsConfig
 from callfs.errors import CallFSError, FileNotFound, LinkNotFound, NotADirectory, RateLimited, ServerBusy
 from callfs.telemetry.metrics import Metrics
 from callfs.web.errors import error_response
+from callfs.web.messages import Request
 
 PASSWORD_FAILURES_PER_MINUTE = 5
 HASHES_PER_SECOND, HASH_BURST = 2, 20
@@ -137,9 +138,10 @@ _MASKED_MESSAGES = {
 
 
 @contextmanager
-def masked_errors(missing: CallFSError | None = None) -> Iterator[None]:
+def masked_errors(request: Request, missing: CallFSError | None = None) -> Iterator[None]:
     """
-    Replace the error messages that can name paths and nodes. Server errors keep their code and status.
+    Replace the error messages that can name paths and nodes. Server errors keep their code and status, and
+    the log gets their message.
 
     :param missing: the error to raise if something does not exist. The default says that the link does not.
     """
@@ -147,10 +149,12 @@ def masked_errors(missing: CallFSError | None = None) -> Iterator[None]:
         yield
     except FileNotFound, NotADirectory:
         raise missing or LinkNotFound("link not found") from None
-    except ServerBusy:
+    except ServerBusy as error:
+        request.audit.note_error(error.code, error.message)
         raise ServerBusy("the server is busy; try again later") from None
     except CallFSError as error:
         if error_response(error).status >= 500:
+            request.audit.note_error(error.code, error.message)
             error.message = _MASKED_MESSAGES.get(error.code, "the server cannot handle this link right now")
             error.details = {}
         raise

@@ -105,7 +105,7 @@ class LinkTransfers:
             includes=partial(self._links.has_entry, found),
         )
         if isinstance(response.body, AsyncGenerator):
-            return replace(response, body=_with_masked_errors(response.body))
+            return replace(response, body=_with_masked_errors(request, response.body))
         return response
 
     def _track_use(self, response: Response, use: LinkUse | None, is_last_part: bool) -> Response:
@@ -141,10 +141,10 @@ class LinkTransfers:
         return public | NO_STORE | own
 
 
-async def _with_masked_errors(body: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
+async def _with_masked_errors(request: Request, body: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
     """Mask the errors of a body. An error before its first chunk becomes the response."""
     async with aclosing(body):
-        with masked_errors():
+        with masked_errors(request):
             async for chunk in body:
                 yield chunk
 

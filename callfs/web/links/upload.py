@@ -113,14 +113,14 @@ class LinkUploadResource:
     )
     async def store(self, request: Request) -> LinkUpload:
         """Store a new file under this name in the link's directory."""
-        with masked_errors():
+        with masked_errors(request):
             found = await self.admit(request)
             if request.directory_expected:
                 return await self._with_remaining(request, found, await self._create_directory(request, found))
             source = write_options.source_of(request, self._max_upload_bytes)
             if (upload := request.query("upload")) is None:
                 return await self.publish(request, found, source)
-        with masked_errors(upload_not_found()):
+        with masked_errors(request, upload_not_found()):
             stored = await self._store_once(request, found, source, upload)
             return await self._with_remaining(request, found, stored)
 

@@ -221,6 +221,7 @@ class LocalUploads:
         request.audit.path = await self._path_for_log(request, upload_id, if_complete=method == "HEAD")
         if method == "HEAD":
             progress = await self._service_of(upload_id).progress(request.principal, upload_id)
+            request.audit.read_path = progress.plan.path or None
             return Response(headers={"Cache-Control": "no-store", **_headers(progress, full=True)})
         if method == "PATCH":
             return await self._append(request, upload_id, is_relayed)

@@ -12,6 +12,7 @@ from callfs.fs.filesystem import Filesystem
 from callfs.fs.uploads.plan import Part
 from callfs.ids import is_blob_id
 from callfs.model import Principal
+from callfs.telemetry.waits import Cause, waiting_for
 from callfs.web.messages import Request, Response
 from callfs.web.tus.local import BLOB_HEADER
 
@@ -100,7 +101,7 @@ class RemoteUploads:
             chunks, length = aiter(request.body), request.body.declared_length
         elif method == "POST":  # the node may have to copy the part, and only a request with a body has no timeout
             chunks, length = _empty_body(), 0
-        reply = await self._forwarder.forward(
+        forwarding = self._forwarder.forward(
             instance_id,
             method,
             f"/v1/internal/uploads/{upload}",
@@ -108,6 +109,8 @@ class RemoteUploads:
             chunks,
             length,
         )
+        with waiting_for(Cause.STORAGE):
+            reply = await forwarding
         if reply.status in _TRANSIENT_STATUSES or (method == "HEAD" and reply.status >= 500):
             raise ServiceUnavailable(f"node {instance_id} cannot continue this upload right now")
         return reply

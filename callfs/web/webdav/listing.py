@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import aclosing
 
 from callfs import paths
-from callfs.errors import BadRequest
+from callfs.errors import BadRequest, PermissionDenied
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.listing import Listing
 from callfs.metadata.commands import WriteLock
@@ -130,6 +130,7 @@ async def _whole_tree(
             size += len(chunk)
             if is_too_deep or count > MAX_TREE_ENTRIES or size > _MAX_TREE_BYTES:
                 body = _HEAD + b'<D:error xmlns:D="DAV:"><D:propfind-finite-depth/></D:error>'
+                request.audit.note_error(PermissionDenied.code, "the tree is too large for Depth: infinity")
                 return Response(status=403, headers=_XML_HEADERS, body=body)
             parts.append(chunk)
     return multistatus(b"".join(parts))

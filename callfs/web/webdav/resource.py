@@ -194,6 +194,7 @@ class WebdavResource:
         try:
             destination, replaced = await self._resolver.destination(request, source)
         except headers.ForeignDestination:
+            request.audit.note_error(BadRequest.code, "the destination is on another server")
             return _foreign_destination_response()
         conditions = await self._resolver.check_conditions(request, source, replaced)
         replacement = Replacement(source, destination, replaced, conditions.target, conditions.destination)
