@@ -30,12 +30,13 @@ CHILD_QUOTA_FIELDS = {"child_quota": "bytes", "child_quota_files": "files"}
 HISTORY_FIELDS = ("keep", "overwrites", "purgeable", "firm")
 OTHERS_MAY_CREATE, MAY_PUBLISH, SHARING = "others_may_create", "may_publish", "sharing"
 ACCESS_FIELDS = (OTHERS_MAY_CREATE, MAY_PUBLISH, SHARING)
+EXPIRE_AFTER = "expire_after"
 PREVIEW_SECONDS = 5.0
 """How long a change examines files for its estimate. A dry run examines all."""
 
 _UNITS = {"d": 86_400, "h": 3600, "m": 60, "s": 1}
 _age = partial(Duration, "1s", "10000y", needs_unit=True, is_long=True)
-_dry_run_option = click.option("--dry-run", is_flag=True, help="Only show the result and the space that it needs.")
+_dry_run_option = click.option("--dry-run", is_flag=True, help="Only show the result and its effect on the files.")
 
 
 class _Limits(NamedTuple):
@@ -49,10 +50,10 @@ class _Limits(NamedTuple):
 @config_option
 def policy() -> None:
     """
-    Show or set a directory's retention and quota, who may create entries in it, and how its files are stored.
+    Show or set a directory's retention, expiry, quota and storage, and who may create entries in it.
 
-    Changing keep, overwrites, purgeable or others-may-create needs the level manage. If the parent has a child
-    quota, changing the quota needs manage on the parent. Only administrators can change the rest.
+    Changing keep, overwrites, purgeable, expire-after or others-may-create needs the level manage. If the parent
+    has a child quota, changing the quota needs manage on the parent. Only administrators can change the rest.
 
     The commands act on the server from `callfs login`, or on the node whose configuration is found, which needs no
     API key. If both exist and are different stores, choose one with --server or -c.
@@ -92,6 +93,12 @@ def show(path: str, server: str, as_json: bool) -> None:
     default=None,
     help="Let nobody destroy content before keep ends. Top-level directories only.",
 )
+@click.option(
+    "--expire-after",
+    type=_age(off="never", is_long=False),
+    metavar="AGE|never",
+    help="Delete files this long after their last change, such as 10m or 7d.",
+)
 @click.option("--survive", type=int, metavar="N", help="Number of zones that a file should be able to lose.")
 @click.option("--min-survive", type=int, metavar="N", help="Tolerance that a write needs to be acknowledged.")
 @click.option("--shards", metavar="K+M|none", help="Erasure-code large files, such as 4+2, or keep whole copies.")
@@ -128,6 +135,7 @@ def set_command(
     overwrites: bool | None,
     purgeable: bool | None,
     firm: bool | None,
+    expire_after: int | None,
     survive: int | None,
     min_survive: int | None,
     shards: str | None,
@@ -151,6 +159,9 @@ def set_command(
     A quota limits the directory and all its subdirectories together. Firm retention cannot be ended early: a
     reduction takes effect only after the old keep has passed.
 
+    With --expire-after, existing files get the full period from now. Expired files go to the trash, unless --keep
+    is 0. Other users' private entries do not expire.
+
     A child quota gives each subdirectory the limits that it does not set itself. The history of each must also fit
     into its quota: the oldest part of the rest is purged within minutes. A new or lower limit purges nothing for
     a day.
@@ -169,9 +180,10 @@ def set_command(
         access = {name: value for name, value in given.items() if value is not None}
         retention = zip(HISTORY_FIELDS, (keep, overwrites, purgeable, firm), strict=True)
         history = {name: value for name, value in retention if value is not None}
-        if not (fields or any(limits) or access or history):
+        expiry = {} if expire_after is None else {EXPIRE_AFTER: expire_after}
+        if not (fields or any(limits) or access or history or expiry):
             raise UsageFailure("specify at least one field, such as --keep 30d, --survive 1 or --quota 10GiB")
-        _change(client, directory, fields, limits, history, access, dry_run, as_json)
+        _change(client, directory, fields, limits, history, access, expiry, dry_run, as_json)
 
 
 @policy.command(epilog=STATUS_HELP)
@@ -185,15 +197,15 @@ def unset(path: str, fields: tuple[str, ...], unset_all: bool, dry_run: bool, se
     """
     Unset fields of a directory's policy, so that it inherits them.
 
-    The fields are keep, overwrites, purgeable, firm, survive, min-survive, shards, shards-from, s3-after, quota,
-    quota-files, child-quota, child-quota-files, others-may-create and may-publish. The history of / returns to its
-    defaults.
+    The fields are keep, overwrites, purgeable, firm, expire-after, survive, min-survive, shards, shards-from,
+    s3-after, quota, quota-files, child-quota, child-quota-files, others-may-create and may-publish. The history of
+    / returns to its defaults.
 
     Existing files keep their replicas and shards, unless an ancestor sets another value. Content in S3 stays
     there until you run `callfs policy recall`.
     """
     with _directory("unset", path, server) as (client, directory):
-        known = (*HISTORY_FIELDS, *FIELDS, *QUOTA_FIELDS, *CHILD_QUOTA_FIELDS, *ACCESS_FIELDS)
+        known = (*HISTORY_FIELDS, EXPIRE_AFTER, *FIELDS, *QUOTA_FIELDS, *CHILD_QUOTA_FIELDS, *ACCESS_FIELDS)
         names = [name.replace("-", "_") for name in fields]
         if bool(names) == unset_all or not set(names) <= set(known):
             raise UsageFailure(f"specify either --all, or some of {', '.join(known).replace('_', '-')}")
@@ -205,7 +217,8 @@ def unset(path: str, fields: tuple[str, ...], unset_all: bool, dry_run: bool, se
         limits = _Limits(quota, child_quota)
         history = dict.fromkeys(name for name in names if name in HISTORY_FIELDS)
         access = dict.fromkeys(name for name in names if name in ACCESS_FIELDS)
-        _change(client, directory, storage, limits, history, access, dry_run, as_json)
+        expiry = dict.fromkeys(name for name in names if name == EXPIRE_AFTER)
+        _change(client, directory, storage, limits, history, access, expiry, dry_run, as_json)
 
 
 @policy.command(epilog=STATUS_HELP)
@@ -255,6 +268,7 @@ def _change(
     limits: _Limits,
     history: Mapping[str, int | bool | None],
     access: Mapping[str, Any],
+    expiry: Mapping[str, int | None],
     dry_run: bool,
     as_json: bool,
 ) -> None:
@@ -262,9 +276,13 @@ def _change(
         raise UsageFailure(f"{min(access).replace('_', '-')} needs no space, and cannot be part of a dry run")
     if history and dry_run:
         raise UsageFailure("the history policy needs no space now, and cannot be part of a dry run")
+    if expiry and dry_run and (fields or any(limits)):
+        raise UsageFailure("a dry run of expire-after cannot include other fields")
+    if expiry and not dry_run and (fields or any(limits) or history or access):
+        client.set_expire_after(path, expiry[EXPIRE_AFTER], dry_run=True)  # so that a refusal changes nothing
     # Only a change of the storage policy has a cost to estimate.
     preview = None
-    if fields or dry_run:
+    if fields or (dry_run and not expiry):
         max_seconds = 0.0 if not fields else None if dry_run else PREVIEW_SECONDS
         preview = client.preview_policy(path, storage=fields, **limits._asdict(), max_seconds=max_seconds)
     if SHARING in access:  # first, because the server may refuse it
@@ -277,6 +295,8 @@ def _change(
         result = client.set_may_publish(path, access[MAY_PUBLISH])
     if OTHERS_MAY_CREATE in access:
         result = client.set_others_may_create(path, access[OTHERS_MAY_CREATE])
+    if expiry:
+        result = client.set_expire_after(path, expiry[EXPIRE_AFTER], dry_run=dry_run)
     if preview and fields:  # only the preview knows what the policy was before
         result = replace(result, warnings=preview.policy.warnings)
     if as_json:
@@ -290,12 +310,15 @@ def _change(
     _print_policy(result if history else replace(result, history_warnings=()))
     if preview and fields:
         _print_cost(preview)
+    if result.expiring_files is not None:
+        _print_expiring(result, result.expiring_files)
     if dry_run or fields:
         click.echo("Nothing was changed." if dry_run else "Existing files follow in the background.")
 
 
 def _print_json(found: Policy, **more: object) -> None:
-    print_json(**asdict(found) | {"held_until": found.held_until and utc_time(found.held_until)}, **more)
+    times = {"held_until": found.held_until, "expiry_set_at": found.expiry_set_at}
+    print_json(**asdict(found) | {name: time and utc_time(time) for name, time in times.items()}, **more)
 
 
 def _print_policy(found: Policy) -> None:
@@ -308,6 +331,9 @@ def _print_policy(found: Policy) -> None:
         if name == "purgeable" and not value and found.child_quota:
             text += ", but yes in subdirectories"
         rows.append((name, text, found.history_sources[name] or "default"))
+    if found.expiry_source is not None:
+        period = _age_text(found.expire_after) if found.expire_after else "never"
+        rows.append(("expire-after", printable(f"{period} (set by {found.expiry_set_by})"), found.expiry_source))
     for source, limits in found.effective_quotas.items():
         for name, unit in QUOTA_FIELDS.items():
             is_inherited = source == found.path and unit not in found.quota
@@ -329,8 +355,22 @@ def _print_policy(found: Policy) -> None:
             f"The reduction of firm retention takes effect on {local_time(found.held_until)}. Until then, deleted "
             f"and overwritten content is still protected for {_age_text(found.held_keep)}."
         )
+    if found.expiry_stopped:
+        reason = f"{found.expiry_set_by} no longer manages {found.expiry_source}"
+        click.echo(printable(f"Warning: nothing expires, because {reason}; set --expire-after again."), err=True)
     for warning in (*found.warnings, *found.history_warnings, *found.quota_warnings):
         click.echo(printable(f"Warning: {warning}."), err=True)
+
+
+def _print_expiring(found: Policy, count: int) -> None:
+    files = count_text(count, "existing file")
+    keep = found.effective_history["keep"]
+    if found.s3 is not None and found.s3["versioning"] == "enabled":
+        fate = "stay as noncurrent S3 versions"
+    else:
+        fate = f"stay in the trash for {_age_text(keep)}" if keep else "cannot be restored"
+    amount = files if found.expiring_is_complete else f"At least {files}"
+    click.echo(f"{amount} will expire. Expired files {fate}.")
 
 
 def _limit_rows(name: str, unit: str, limit: int | None, source: str) -> list[tuple[str, str, str]]:

@@ -43,6 +43,11 @@ class Policy:
     :ivar held_until: when that reduction takes effect.
     :ivar s3: the bucket's versioning, object lock and lifecycle rules in the API's format, if it has any.
     :ivar may_publish: who may publish in the bucket, if it sets that.
+    :ivar expire_after: the time after their last change at which files are deleted, or 0 for never.
+    :ivar expiry_source: the directory that sets it, ``expiry_set_by`` the user who did, and ``expiry_set_at`` when.
+    :ivar expiry_stopped: whether that user is gone or no longer manages the directory, so that nothing expires.
+    :ivar expiring_files: after :meth:`Client.set_expire_after`, the number of existing files that will expire.
+    :ivar expiring_is_complete: false if that count stopped before the end of a large directory.
     :ivar sharing: always ``explicit``.
     :ivar sharing_source: always ``None``.
     """
@@ -68,6 +73,13 @@ class Policy:
     sharing: str | None = None
     sharing_source: str | None = None
     child_quota: Mapping[str, int] = field(default_factory=dict)
+    expire_after: int = 0
+    expiry_source: str | None = None
+    expiry_set_by: str | None = None
+    expiry_set_at: datetime | None = None
+    expiry_stopped: bool = False
+    expiring_files: int | None = None
+    expiring_is_complete: bool = True
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -133,6 +145,18 @@ class PolicyMethods(BaseClient):
         """
         change = _change(_target(path), storage=storage, quota=quota, history=history, child_quota=child_quota)
         return _parse(self._json(change))
+
+    def set_expire_after(self, path: ServerPath, seconds: int | None, *, dry_run: bool = False) -> Policy:
+        """
+        Have the files below a directory deleted some time after their last change. This needs ``manage``.
+
+        Existing files get the full period from now. The result says how many they are.
+
+        :param seconds: the period, 0 for never, or ``None`` to inherit it.
+        :param dry_run: only return the result.
+        """
+        target = _target(path) + ("?dry_run=true" if dry_run else "")
+        return _parse(self._json(_patch(target, {"expire_after": seconds})))
 
     def set_others_may_create(self, path: ServerPath, value: bool | None) -> Policy:
         """Set whether users without a grant may create entries in a directory. ``None`` inherits the value."""
@@ -213,6 +237,7 @@ def _patch(target: str, fields: Mapping[str, Any]) -> Request:
 def _parse(response: Mapping[str, Any]) -> Policy:
     effective, history = response["effective"]["storage"], response["effective"]["history"]
     held = response["effective"]["held"]
+    expiry, expiring = response["effective"].get("expire_after", {}), response.get("expiring", {})
     return Policy(
         path=response["path"],
         storage=response["storage"],
@@ -231,6 +256,13 @@ def _parse(response: Mapping[str, Any]) -> Policy:
         quota_warnings=tuple(response.get("quota_warnings", ())),
         held_keep=held and held["keep"],
         held_until=held and datetime.fromisoformat(held["until"]),
+        expire_after=expiry.get("value", 0),
+        expiry_source=expiry.get("source"),
+        expiry_set_by=expiry.get("set_by"),
+        expiry_set_at=datetime.fromisoformat(expiry["set_at"]) if expiry.get("set_at") else None,
+        expiry_stopped=expiry.get("is_stopped", False),
+        expiring_files=expiring.get("files"),
+        expiring_is_complete=expiring.get("is_complete", True),
         s3=response["effective"].get("s3"),
         may_publish=response["effective"].get("may_publish", {}).get("value"),
         sharing=response["effective"].get("sharing", {}).get("value"),

@@ -24,7 +24,7 @@ The users' file operations, built on :mod:`callfs.storage`, the metadata store a
 - ``quotas``, ``usage/``, ``usage_reports``: admission under quotas, and the totals behind them
 - ``history_allowance``: the history that a quota allows
 - ``history_protection``: the period within which no shortage purges history
-- ``policies``: storage and history policies of directories
+- ``policies``, ``expiry``: storage, history and expiry policies of directories
 - ``history/``, ``history_items``: the trash, versions and rollback
 - ``history_shortlist``, ``history_sieve``, ``history_order``: the items that a listing examines, and their order
 - ``permanent_deletion``: deletes files together with their versions

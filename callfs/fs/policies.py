@@ -8,8 +8,12 @@ import msgspec
 
 from callfs import paths, permissions
 from callfs.errors import BadRequest, FileNotFound, NotADirectory, PermissionDenied
+from callfs.fs.context import FileContext
+from callfs.fs.expiry import Affected, ExpiryPolicies, ExpiryView
 from callfs.grants import settings_of
 from callfs.metadata.commands import SetDirectory
+from callfs.metadata.decisions.namespace.expiry import changed_expiry
+from callfs.metadata.history.expiry import own_expiry
 from callfs.metadata.history.policy import (
     DEFAULT_KEEP,
     FIELDS,
@@ -105,6 +109,7 @@ class PolicyView:
     others_may_create: EffectiveValue
     history: HistoryView
     may_publish: EffectiveValue
+    expiry: ExpiryView | None = None
 
 
 @dataclass
@@ -135,11 +140,13 @@ class PolicyChange:
     history: HistoryPolicy = NO_HISTORY
     unset_history: tuple[str, ...] = ()
     child_quota: dict[str, int | None] = field(default_factory=dict)
+    expire_after: int | None = None
+    unset_expiry: bool = False
 
     @property
     def is_for_managers(self) -> bool:
-        """Whether it changes only the history policy or the quota, for which the command checks the permissions."""
-        rest = replace(self, history=NO_HISTORY, unset_history=(), quota={})
+        """Whether it changes only the history, expiry or quota, for which the command checks the permissions."""
+        rest = replace(self, history=NO_HISTORY, unset_history=(), quota={}, expire_after=None, unset_expiry=False)
         return self != PolicyChange() and rest == PolicyChange()
 
 
@@ -150,14 +157,15 @@ class Policies:
     :ivar max_keep: the current value of ``limits.max_retention``, in seconds.
     """
 
-    def __init__(self, context: StorageContext, max_keep: int) -> None:
+    def __init__(self, context: FileContext, max_keep: int) -> None:
         self._context = context
+        self.expiry = ExpiryPolicies(context)
         self.max_keep = max_keep
 
     async def read(self, principal: Principal, path: str) -> PolicyView:
         """Return the policy of a directory. The caller must have checked access to it."""
         chain, cluster = await self._chain(path), await read_cluster(self._context)
-        return _view(principal, chain, cluster, self._context.now())
+        return replace(_view(principal, chain, cluster, self._context.now()), expiry=await self.expiry.view(chain))
 
     async def find(self, after: str = "") -> tuple[dict[str, list[str]], str | None]:
         """
@@ -192,19 +200,42 @@ class Policies:
             change = self._with_root_defaults(change)
         # A write that a full store has refused advises this change, so it may use the space for recoveries.
         apply = recovering(context.metadata.apply) if change.history.purgeable else context.metadata.apply
-        await apply(
-            SetDirectory(
-                at=context.now(),
-                principal=principal,
-                path=path,
-                storage=change.storage,
-                unset=change.unset,
-                quota=change.quota,
-                history=change.history,
-                unset_history=change.unset_history,
-                child_quota=change.child_quota,
-            )
+        await apply(await self._command(principal, path, change))
+
+    async def _command(self, principal: Principal, path: str, change: PolicyChange) -> SetDirectory:
+        context = self._context
+        account_id = None if change.expire_after is None else await context.users.account_id(principal.user)
+        return SetDirectory(
+            at=context.now(),
+            principal=principal,
+            path=path,
+            storage=change.storage,
+            unset=change.unset,
+            quota=change.quota,
+            history=change.history,
+            unset_history=change.unset_history,
+            child_quota=change.child_quota,
+            expire_after=change.expire_after,
+            unset_expiry=change.unset_expiry,
+            account_id=account_id,
         )
+
+    async def count_expiring(self, principal: Principal, path: str) -> Affected | None:
+        """Count the files that expire by the policy in effect at a directory, if there is one."""
+        return await self.expiry.count(await self._chain(path), principal)
+
+    async def preview_expiry(
+        self, principal: Principal, path: str, change: PolicyChange
+    ) -> tuple[PolicyView, Affected | None]:
+        """Return the policy that a change of only the expiry would result in, and the files that would expire."""
+        if replace(change, expire_after=None, unset_expiry=False) != PolicyChange():
+            raise BadRequest("a dry run of expire_after can't include other fields")
+        chain = await self._chain(path)
+        foreign = len(await self._context.metadata.with_foreign_entries([chain[-1].id]))
+        access, command = permissions.Access.along(principal, chain), await self._command(principal, path, change)
+        chain = (*chain[:-1], changed_expiry(command, access, chain[-1], foreign))
+        view = replace(await self.read(principal, path), expiry=await self.expiry.view(chain))
+        return view, await self.expiry.count(chain, principal)
 
     def _with_root_defaults(self, change: PolicyChange) -> PolicyChange:
         """Return a change that resets history fields instead of unsetting them. The root can inherit nothing."""
@@ -231,6 +262,7 @@ class Policies:
         changed = with_child_quota(changed, changed_quota(child_quota(directory), change.child_quota))
         cluster = await read_cluster(self._context)
         view = _view(principal, [*ancestors, changed], cluster, self._context.now())
+        view = replace(view, expiry=await self.expiry.view([*ancestors, changed]))
         if policy_of([*ancestors, directory]).s3_after and not view.effective["s3_after"].value:
             view.warnings.append(
                 f"files that are in S3 stay there; callfs policy recall {shlex.quote(path)} returns them"
@@ -297,6 +329,7 @@ def _own_parts(directory: Inode) -> list[str]:
     is_set = {
         "storage": own_policy(directory) != StoragePolicy(),
         "history": own_history(directory) != NO_HISTORY,
+        "expire_after": own_expiry(directory) is not None,
         "quota": own_quota(directory) != NO_QUOTA,
         "child_quota": has_child_quota(directory),
         "others_may_create": settings_of(directory).others_may_create is not None,

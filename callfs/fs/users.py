@@ -166,6 +166,16 @@ class Users:
             cache[user] = principal
         return principal
 
+    async def for_rules(self, user: str, account_id: str | None, key_id: str | None = None) -> Principal | None:
+        """
+        Return the principal that applies a user's lifecycle rules or expiry policy, as :meth:`resolve` does.
+
+        :param account_id: the user's :meth:`account_id` when they set them.
+        """
+        is_same = account_id in (None, await self.account_id(user))
+        principal = await self.resolve(user, key_id) if is_same else None
+        return None if principal is None else replace(principal, via="job", is_application=True)
+
     async def credential(self, key_id: str) -> Credential | None:
         """Return a stored key or session, or ``None`` if it is not valid. Unknown IDs are not cached."""
         store = self._metadata

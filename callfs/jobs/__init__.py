@@ -24,6 +24,7 @@ Each job is a Twisted service that only the main process runs. :mod:`callfs.daem
 - ``read_cache``: creates and deletes the files of the read cache, and removes deleted content from it
 - ``erase/``: erases a path on all nodes, on request
 - ``lifecycle``: applies the lifecycle rules of buckets
+- ``expiring_files``, ``expiry_queue``: apply the expiry policies of directories, with the same deletions
 - ``usage``: stores the usage totals
 - ``charges``: charges the files of moved trees to their movers
 - ``leftovers``: releases the locks and uploads of ended credentials

@@ -2,9 +2,11 @@
 Applies the lifecycle rules of all buckets. One node makes a pass each day, shortly after midnight in UTC.
 
 Each expiry is an ordinary command that is refused if its target has changed since it was judged. The lease
-therefore only avoids duplicate work.
+therefore only avoids duplicate work. The policies of directories delete through :class:`Expirations` too.
 """
 
+import enum
+from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
@@ -20,6 +22,7 @@ from callfs.fs.buckets.service import Buckets
 from callfs.fs.buckets.version_listing import Entry, version_cursor
 from callfs.jobs.leases import Lease
 from callfs.jobs.services import new_job
+from callfs.metadata.buckets.directories import PruneDirectory
 from callfs.metadata.buckets.multipart import key_of
 from callfs.metadata.buckets.objects import is_implicit
 from callfs.metadata.buckets.settings import BUCKET_SETTINGS, record_name
@@ -54,6 +57,55 @@ _STATES = RecordKind("job", _State)
 
 class _Interrupted(Exception):
     """Raised to end a bucket's pass, because the node is stopping or the bucket or its rules have changed."""
+
+
+class Outcome(enum.Enum):
+    """The result of an attempt to expire an entry."""
+
+    EXPIRED = enum.auto()
+    SKIPPED = enum.auto()
+    """It has changed or gone since it was judged."""
+    REFUSED = enum.auto()
+    """It is locked, or the principal may not delete it."""
+
+
+class Expirations:
+    """
+    The deletions by one principal's lifecycle rules or expiry policy.
+
+    :ivar outcomes: how often each result has occurred.
+    """
+
+    def __init__(self, buckets: Buckets, principal: Principal) -> None:
+        self._buckets = buckets
+        self._principal = principal
+        self.outcomes = Counter[Outcome]()
+
+    async def expire(
+        self, path: str, version_id: str | None, unchanged: str, reached_at: int | None = None
+    ) -> Outcome:
+        """Delete a file or a version. See :class:`callfs.metadata.buckets.versions.DeleteObject`."""
+        delete = self._buckets.versions.delete
+        return await self.attempt(
+            delete(self._principal, path, version_id, unchanged=unchanged, reached_at=reached_at)
+        )
+
+    async def expire_directory(self, path: str, reached_at: int) -> Outcome:
+        """Delete a directory that a policy has left empty. See :class:`PruneDirectory`."""
+        context = self._buckets.context
+        command = PruneDirectory(at=context.now(), principal=self._principal, path=path, reached_at=reached_at)
+        return await self.attempt(context.metadata.apply(command))
+
+    async def attempt(self, expiry: Awaitable[object]) -> Outcome:
+        """Await a deletion, which has had no effect if its result is ``False``."""
+        try:
+            outcome = Outcome.SKIPPED if await expiry is False else Outcome.EXPIRED
+        except FileNotFound, NotFound:
+            outcome = Outcome.SKIPPED
+        except PermissionDenied, ResourceLocked:
+            outcome = Outcome.REFUSED
+        self.outcomes[outcome] += 1
+        return outcome
 
 
 class LifecycleJob(PeriodicService):
@@ -174,7 +226,7 @@ class _BucketPass:
         self._day = day
         self._step = step
         self._now = buckets.context.earliest()
-        self._expired = self._refused = 0
+        self._expirations = Expirations(buckets, principal)
 
     async def run(self) -> None:
         try:
@@ -185,13 +237,14 @@ class _BucketPass:
             if any(rule.upload_days for rule in self._rules):
                 await self._visit_uploads()
         finally:
-            if self._expired or self._refused:
+            outcomes = self._expirations.outcomes
+            if outcomes[Outcome.EXPIRED] or outcomes[Outcome.REFUSED]:
                 _log.info(
                     "the lifecycle rules of {path} expired {expired} entries; {refused} were locked or denied",
                     event="lifecycle_applied",
                     path=self._bucket.path,
-                    expired=self._expired,
-                    refused=self._refused,
+                    expired=outcomes[Outcome.EXPIRED],
+                    refused=outcomes[Outcome.REFUSED],
                 )
 
     def _affects_objects(self, rule: Rule) -> bool:
@@ -268,17 +321,7 @@ class _BucketPass:
                 await self._count(self._buckets.multipart.abort(self._principal, path, paths.name(item.path)))
 
     async def _expire(self, path: str, version_id: str | None, unchanged: str) -> bool:
-        return await self._count(
-            self._buckets.versions.delete(self._principal, path, version_id, unchanged=unchanged)
-        )
+        return await self._expirations.expire(path, version_id, unchanged) is Outcome.EXPIRED
 
     async def _count(self, expiry: Awaitable[object]) -> bool:
-        try:
-            await expiry
-        except FileNotFound, NotFound:
-            return False
-        except PermissionDenied, ResourceLocked:
-            self._refused += 1
-            return False
-        self._expired += 1
-        return True
+        return await self._expirations.attempt(expiry) is Outcome.EXPIRED

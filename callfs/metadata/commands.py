@@ -892,9 +892,11 @@ class SetDirectory(Command[Inode], omit_defaults=True, frozen=True, kw_only=True
     :param quota: the limits of the quota to set, by name. ``None`` removes a limit.
     :param child_quota: the same for the quota of each subdirectory.
     :param history: the fields of the history policy to set. ``unset_history`` names those to inherit again.
+    :param expire_after: the period of an expiry policy to set. ``unset_expiry`` removes the policy.
+    :param account_id: see :class:`callfs.metadata.history.expiry.ExpiryPolicy`.
     :raises callfs.errors.PermissionDenied: the principal does not manage the directory, or changes anything but
-        ordinary history without being an administrator. A manager of the parent may change the quota if the parent
-        has a child quota.
+        ordinary history and expiry without being an administrator. A manager of the parent may change the quota if
+        the parent has a child quota.
     :raises callfs.errors.FileNotFound: the path does not exist.
     :raises callfs.errors.NotADirectory: the path is a file.
     :raises callfs.errors.BadRequest: a field is unknown or invalid.
@@ -908,11 +910,20 @@ class SetDirectory(Command[Inode], omit_defaults=True, frozen=True, kw_only=True
     history: HistoryPolicy = NO_HISTORY
     unset_history: tuple[str, ...] = ()
     child_quota: dict[str, int | None] = {}
+    expire_after: int | None = None
+    unset_expiry: bool = False
+    account_id: str | None = None
+
+    @property
+    def changes_expiry(self) -> bool:
+        """Whether it sets or removes an expiry policy."""
+        return self.expire_after is not None or self.unset_expiry
 
     @property
     def changes_purges(self) -> bool:
         """Whether it can change which history gives way."""
-        return self.history.purgeable is not None or "purgeable" in self.unset_history or bool(self.child_quota)
+        changes_purgeable = self.history.purgeable is not None or "purgeable" in self.unset_history
+        return changes_purgeable or bool(self.child_quota) or self.changes_expiry
 
     def locks(self) -> tuple[str, ...]:
         return (self.path, "hidden directories") if self.history.keep or self.changes_purges else (self.path,)

@@ -22,6 +22,8 @@ Key                              Exported  Value
 ``job/child-quota/<ID>``         rebuilt   The index of child quotas
 ``job/ended-link/<hash>``        no        When and why a purged link ended
 ``job/erase/<node>/``            no        An order to delete the uploads and thumbnails of an erased path
+``job/expiring/<ID>``            rebuilt   The index of expiry policies
+``job/due/``, ``job/due-at/``    no        The queue of files that will expire, with ``job/expiry-walk/``
 ``job/read-cache/<node>``        no        A diskless node whose read cache may have content
 ``job/refused/<name>``           no        The changes that an upgrade has refused
 ``layout/<goal>/<layout>/<ID>``  rebuilt   A file's entry in the layout index

@@ -90,6 +90,11 @@ CHILD_QUOTA = _declare(":quota-of-children", Scope.INODE, Trait.DIRECTORY_SETTIN
 LIMITED_AT = _declare(":limited-at", Scope.INODE, Trait.DIRECTORY_SETTING)
 """When a child quota of a directory, or the quota of such a child, was last set or lowered."""
 
+EXPIRY = _declare(":storage-expiry", Scope.INODE, Trait.DIRECTORY_SETTING, Trait.NOT_IN_OUTDATED)
+"""See :mod:`callfs.metadata.history.expiry`. It starts with :data:`STORAGE_POLICY` for the index of policies."""
+EXPIRY_RESTARTED = _declare(":expiry-restarted", Scope.INODE)
+"""When the expiry policy of an ancestor last began to reach the files in a directory."""
+
 LINEAGE = _declare(":lineage", Scope.INODE, Trait.KEPT_IN_TRACE, Trait.NOT_ROLLED_BACK)
 """The former paths and the predecessors of an inode; see :mod:`callfs.metadata.history.lineage`."""
 SERIES = _declare(":series", Scope.INODE)

@@ -55,7 +55,7 @@ class TestAccounts(EngineCase):
 
     async def test_lifecycle_rules_do_not_pass_to_a_new_user_of_the_same_name(self):
         await self.filesystem.accounts.add("dora")
-        rules = SimpleNamespace(user="dora", account_id="of a removed account")
+        rules = SimpleNamespace(user="dora", account_id="of a removed account", key_id=None)
         assert await self.filesystem.buckets.lifecycles.principal_of(rules) is None
 
 

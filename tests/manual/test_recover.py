@@ -95,6 +95,7 @@ def test_history(node):
     node.run("VERSION=$(callfs versions /projects/plan.txt --json | jq -rs '.[0].version')")
     node.run("callfs versions /projects/plan.txt --get $VERSION --output old-plan.txt")
     assert node.read("old-plan.txt") == "The real plan\n"
+    assert "0 existing files will expire" in node.run(block("history", section="Let files expire"))
     node.run(block("history", section="Delete permanently"))
     node.as_administrator().run(block("history", "--firm"))
 

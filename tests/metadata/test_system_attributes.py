@@ -16,7 +16,8 @@ GROUPS = {
     KEPT: ":access :history :implicit :inherited :locked :quota :retained :settings :storage :stored :topology "
     ":versioning :writer :arrived :encryption :kept-since :lineage :published :resumable :sharing :unfinished "
     ":withdrawn :moved :reader-periods :quota-of-children :ignored-mode :closed-at :limited-at :noncurrent-since "
-    ":series :outdated",
+    ":series :outdated "
+    ":storage-expiry :expiry-restarted",
     DROPPED: ":restored :retention :version :public :discarded :edits :supplanted",
     COPIED: "renamed-from :checksum :etag :imported :meta: :part-checksums :parts :tag: :upload :crc",
 }
@@ -31,15 +32,16 @@ TRAITS = {
     Trait.KEPT_IN_TRACE: ":access :lineage :restored :edits :moved :supplanted :noncurrent-since",
     Trait.LISTED: ":version :etag :checksum",
     Trait.DESCRIBES_BYTES: ":stored :etag :checksum :parts :part-checksums :imported",
-    Trait.DIRECTORY_SETTING: ":access :published :storage :quota :quota-of-children :limited-at :history "
-    ":kept-since :withdrawn :reader-periods :ignored-mode :closed-at :versioning :implicit :settings :sharing",
-    Trait.NOT_IN_OUTDATED: ":access :published :settings",
+    Trait.DIRECTORY_SETTING: ":access :published :storage :quota :quota-of-children :limited-at :storage-expiry "
+    ":history :kept-since :withdrawn :reader-periods :ignored-mode :closed-at :versioning :implicit "
+    ":settings :sharing",
+    Trait.NOT_IN_OUTDATED: ":access :published :storage-expiry :settings",
 }
 
 # A directory that replaces another does not inherit these. They belong to files, items, the root or its own past.
 NOT_DIRECTORY_SETTINGS = (
     ":locked :stored :topology :encryption :writer :lineage :series :outdated :retained :moved :noncurrent-since "
-    ":unfinished :resumable :inherited :arrived"
+    ":unfinished :resumable :inherited :arrived :expiry-restarted"
 )
 
 # Strings that only look like attributes, by the start of their file's path.

@@ -14,6 +14,8 @@ from tests.support.archives import unpack
 
 UNRELEASED = {
     "attribute :closed-at",
+    "attribute :expiry-restarted",
+    "attribute :storage-expiry",
     "attribute :noncurrent-since",
     "attribute :ignored-mode",
     "attribute :limited-at",
@@ -23,7 +25,11 @@ UNRELEASED = {
     "field About.keep",
     "field About.undecided",
     "record configured-user/*",
+    "record job/due/*",
+    "record job/due-at/*",
     "record job/ended-link/*",
+    "record job/expiring/*",
+    "record job/expiry-walk/*",
     "record job/history-rules/*",
 }
 """The kinds that are newer than the newest sample. Add a step that stores one before you list it here."""

@@ -33,6 +33,7 @@ from callfs.jobs.epoch_start import EpochStart
 from callfs.jobs.erase.operation import Eraser
 from callfs.jobs.erase.orders import EraseOrders
 from callfs.jobs.erase.read_caches import CacheTracker
+from callfs.jobs.expiring_files import ExpiringFilesJob
 from callfs.jobs.feed_trimming import MAX_BYTES, MAX_ENTRIES, MAX_REDIS_BYTES, MAX_REDIS_ENTRIES, FeedTrimmer
 from callfs.jobs.health.bucket_hold import BucketHolds, HoldPublisher
 from callfs.jobs.health.inspector import Inspector, StatusWatch
@@ -333,6 +334,7 @@ def _add_cleanup_jobs(
     jobs.add("the early purge", early_purge)
     if early_tiering is not None:
         jobs.add("the early tiering", early_tiering)
+    jobs.add("the expiry of files", ExpiringFilesJob(filesystem.buckets, filesystem.policies.expiry))
     if config.s3.listen_addr:
         jobs.add("the lifecycle job", LifecycleJob(filesystem.buckets, config.s3.lifecycle_day))
     return early_purge

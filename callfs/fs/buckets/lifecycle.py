@@ -5,7 +5,6 @@ import zlib
 from collections.abc import Sequence
 
 import msgspec
-from msgspec.structs import replace
 
 from callfs.fs.context import FileContext
 from callfs.metadata.buckets.settings import BUCKET_SETTINGS, SetBucketSetting, record_name, setting_names
@@ -149,10 +148,7 @@ class Lifecycles:
 
     async def principal_of(self, lifecycle: Lifecycle) -> Principal | None:
         """Return the principal that applies the rules, or ``None`` if their user or key is no longer valid."""
-        users = self._context.users
-        is_same = lifecycle.account_id in (None, await users.account_id(lifecycle.user))
-        principal = await users.resolve(lifecycle.user, lifecycle.key_id) if is_same else None
-        return None if principal is None else replace(principal, via="job", is_application=True)
+        return await self._context.users.for_rules(lifecycle.user, lifecycle.account_id, lifecycle.key_id)
 
     def cached_rules(self, path: str) -> Sequence[Rule] | None:
         """Return the result of :meth:`recent_rules`, or ``None`` if that needs a lookup."""

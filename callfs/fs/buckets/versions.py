@@ -159,6 +159,7 @@ class Versions:
         *,
         bypass_governance: bool = False,
         unchanged: str | None = None,
+        reached_at: int | None = None,
     ) -> Deleted:
         """Apply :class:`DeleteObject`. The caller prunes the directories that this empties."""
         context = self._context
@@ -179,6 +180,7 @@ class Versions:
                 preconditions=preconditions,
                 bypass_governance=bypass_governance,
                 unchanged=unchanged,
+                reached_at=reached_at,
             )
 
         ordered = preconditions if version_id is None else None

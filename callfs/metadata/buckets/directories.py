@@ -53,16 +53,20 @@ class DropDirectoryMarker(Command[None], frozen=True, kw_only=True, tag="drop_di
         return (self.path,)
 
 
-class PruneDirectory(Command[bool], frozen=True, kw_only=True, tag="prune_directory"):
+class PruneDirectory(Command[bool], omit_defaults=True, frozen=True, kw_only=True, tag="prune_directory"):
     """
     Remove an empty implicit directory within a bucket, without retaining it, and return whether it was removed.
 
     A directory stays if it is closed, if it has any other attribute or a link, or if the principal may not write to
     it.
+
+    :param reached_at: as in :class:`callfs.metadata.buckets.versions.DeleteObject`. The directory then need not be
+        implicit, follows the history policy, and can cause the errors of :class:`callfs.metadata.commands.Remove`.
     """
 
     principal: Principal
     path: str
+    reached_at: int | None = None
 
     def locks(self) -> tuple[str, ...]:
         return (self.path,)

@@ -51,6 +51,8 @@ class DeleteObject(Command[Deleted], omit_defaults=True, frozen=True, kw_only=Tr
     :param bypass_governance: whether to delete a version despite a retention period in governance mode.
     :param unchanged: makes the command an expiry. The target must still have this :func:`fingerprint`, or for a
         marker this position. A marker must also not hide any version.
+    :param reached_at: makes it an expiry by a directory's policy, which must be due at this time; see
+        :func:`callfs.metadata.decisions.namespace.expiry.check_expired`.
     :raises callfs.errors.FileNotFound: the bucket does not exist, or ``unchanged`` does not hold.
     :raises callfs.errors.PermissionDenied: the principal lacks the permission, or the version is locked.
     :raises callfs.errors.PreconditionFailed: a precondition does not hold.
@@ -65,6 +67,7 @@ class DeleteObject(Command[Deleted], omit_defaults=True, frozen=True, kw_only=Tr
     preconditions: Preconditions = NO_PRECONDITIONS
     bypass_governance: bool = False
     unchanged: str | None = None
+    reached_at: int | None = None
 
     def locks(self) -> tuple[str, ...]:
         return (self.path,)

@@ -53,7 +53,7 @@ from callfs.metadata.commands import (
     WriteRecords,
 )
 from callfs.metadata.decisions.buckets import directories, multipart, publishing, settings, versions
-from callfs.metadata.decisions.effects import AddInode, Decision, Effect, RemoveInode
+from callfs.metadata.decisions.effects import AddInode, ChangeInode, Decision, Effect, RemoveInode
 from callfs.metadata.decisions.encryption import set_encryption
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.purge import postpone_expiry, purge
@@ -68,6 +68,7 @@ from callfs.metadata.decisions.links import (
     settle_claim,
 )
 from callfs.metadata.decisions.namespace.create import create_directory, create_file, put_file
+from callfs.metadata.decisions.namespace.expiry import index_expiry, unindex_expiry
 from callfs.metadata.decisions.namespace.grants import SetAccess, set_access, unindex
 from callfs.metadata.decisions.namespace.policies import set_directory
 from callfs.metadata.decisions.namespace.remove import remove
@@ -84,8 +85,9 @@ from callfs.metadata.decisions.tree.charges import charge_files
 from callfs.metadata.decisions.tree.purge import take_apart
 from callfs.metadata.decisions.tree.unfinished_copies import note_copy
 from callfs.metadata.decisions.tree.write_locks import lock_path, refresh_lock, unlock_path
+from callfs.metadata.history.expiry import EXPIRING, NOT_STARTED
 from callfs.metadata.history.items import index_item, retained_of, unindex_item
-from callfs.metadata.system_attributes import RETAINED
+from callfs.metadata.system_attributes import EXPIRY, RETAINED
 
 
 def _indexing(decide: Callable[[Any, Facts], Decision]) -> Callable[[Any, Facts], Decision]:
@@ -105,11 +107,17 @@ def _indexing(decide: Callable[[Any, Facts], Decision]) -> Callable[[Any, Facts]
                 effects += reindex(None, effect.inode)
                 if RETAINED in effect.inode.headers:
                     effects += index_item(effect.inode, retained_of(effect.inode))
+                if EXPIRY in effect.inode.headers:  # only an import adds such a directory
+                    effects += EXPIRING.put(effect.inode.id, NOT_STARTED)
+            elif type(effect) is ChangeInode and effect.inode.headers and EXPIRY in effect.inode.headers:
+                effects += index_expiry(effect.inode, command.at, facts)
             elif type(effect) is RemoveInode and effect.inode.headers:
                 effects += (*reindex(effect.inode, None), *unindex(effect.inode, settings_of(effect.inode).grants))
                 effects += drop_settings(effect.inode)
                 if RETAINED in effect.inode.headers:
                     effects += unindex_item(effect.inode)
+                if EXPIRY in effect.inode.headers:
+                    effects += unindex_expiry(effect.inode)
         return Decision(decision.result, (*decision.effects, *effects)) if effects else decision
 
     return decide_and_index

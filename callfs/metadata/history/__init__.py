@@ -17,6 +17,7 @@ janitor walks the tree and spares the subdirectories that have a longer ``keep``
 - ``places``: where an item belongs after renames
 - ``access``: who may see an item
 - ``reader_periods``: when a directory in a share admitted whom
+- ``expiry``: the policy by which live files expire
 - ``giving_way``: which history a shortage may purge
 - ``early_purges``: the totals of recent early purges
 - ``periods``: when an item or a live file was the content of its path

@@ -7,6 +7,7 @@ A person expects to undo a mistake. An application expects a deletion to free sp
 from collections.abc import Sequence
 
 from callfs.metadata.history.authors import Actor, edits_of
+from callfs.metadata.history.expiry import expiry_along
 from callfs.metadata.history.items import is_unfinished, retained_of
 from callfs.metadata.history.policy import is_purgeable
 from callfs.metadata.quotas import has_child_quota, has_new_limit
@@ -15,7 +16,7 @@ from callfs.model import Inode
 
 RULE_CHANGES = RecordKind("job/history-rules", int)
 LAST_CHANGE = "changed"
-"""The name of the only such record, which has the time at which ``purgeable`` or a child quota last changed."""
+"""The name of the only such record, which has the time at which a policy that matters here last changed."""
 
 
 def actors_of(item: Inode, entry: Inode) -> Sequence[Actor]:
@@ -37,6 +38,8 @@ def gives_way(ancestors: Sequence[Inode | None], hidden: Sequence[Inode], actors
         remover.is_application and all(each.is_application is not False for each in writers)
     ):
         return True
+    if remover.is_application and remover.credential == "job" and expiry_along(list(filter(None, ancestors))):
+        return True  # it has expired, whoever wrote it
     return all_gives_way((*ancestors, item) if item.is_directory else ancestors, at, hidden[1:])
 
 

@@ -10,10 +10,11 @@ from msgspec import UNSET, Struct, UnsetType
 from callfs.errors import BadRequest
 from callfs.fs.buckets.lifecycle import Rule
 from callfs.fs.buckets.summary import BucketPolicy
+from callfs.fs.expiry import Affected, ExpiryView
 from callfs.fs.filesystem import Filesystem
 from callfs.fs.policies import EffectiveValue, PolicyView
 from callfs.fs.policies import PolicyChange as Change
-from callfs.metadata.history.policy import HistoryPolicy
+from callfs.metadata.history.policy import MAX_KEEP, HistoryPolicy
 from callfs.metadata.storage.policy import MAX_S3_AFTER, MAX_SHARDS_FROM, MAX_SURVIVE, StoragePolicy
 from callfs.model import Level, Principal
 from callfs.paths import ROOT
@@ -27,9 +28,9 @@ from callfs.web.routing import Access, Operation, route
 from callfs.web.schemas import Count, DateTime, documented
 from callfs.web.semantics.dates import rfc3339
 
-_DRY_RUN = Parameter("dry_run", "Change nothing, and estimate the space that the change needs.", bool)
+_DRY_RUN = Parameter("dry_run", "Change nothing, and estimate the space needed or the files that expire.", bool)
 _EXPLICIT = "explicit"
-_PARTS = ["storage", "history", "quota", "child_quota", "others_may_create"]
+_PARTS = ["storage", "history", "expire_after", "quota", "child_quota", "others_may_create"]
 _Zones = Annotated[int, documented(minimum=0, maximum=MAX_SURVIVE)]
 
 
@@ -76,6 +77,7 @@ class PolicyChange(JsonBody, frozen=True):
     The changes to a policy. null unsets a field, and omitted fields are unchanged.
 
     :param child_quota: the limits of each subdirectory that does not set them itself.
+    :param expire_after: the seconds after their last change at which files are deleted, or 0 for never.
     :param others_may_create: whether users without a grant may create entries. null inherits the value.
     :param may_publish: who may publish in a top-level directory. null leaves it to s3.managers_may_publish.
     :param sharing: explicit is the only rule, so this changes nothing. modes is refused.
@@ -87,6 +89,7 @@ class PolicyChange(JsonBody, frozen=True):
     quota: QuotaChange = {}
     child_quota: QuotaChange = {}
     history: _HistoryChange = _HistoryChange()
+    expire_after: Annotated[int, documented(minimum=0, maximum=MAX_KEEP)] | UnsetType | None = UNSET
     others_may_create: bool | UnsetType | None = UNSET
     may_publish: Literal["administrators", "managers", "writers"] | UnsetType | None = UNSET
     sharing: Literal["modes", "explicit"] | UnsetType | None = UNSET
@@ -131,6 +134,31 @@ class _Held(Struct):
 
     keep: Count
     until: DateTime
+
+
+class _Expiry(Struct):
+    """
+    :param value: the seconds after their last change at which files are deleted, or 0 for never.
+    :param source: the directory that sets it, or null for the default.
+    :param set_by: the user who set it, and with whose permissions files are deleted.
+    :param is_stopped: whether that user is gone or no longer manages the directory, so that nothing expires.
+    """
+
+    value: Count
+    source: str | None
+    set_by: str | None
+    set_at: DateTime | None
+    is_stopped: bool
+
+
+class _Expiring(Struct):
+    """
+    :param files: the number of existing files that will expire by the policy.
+    :param is_complete: false if the count stopped after 50,000 entries.
+    """
+
+    files: Count
+    is_complete: bool
 
 
 class _LifecycleRule(Struct):
@@ -182,6 +210,7 @@ class _Effective(Struct):
     others_may_create: _Value
     history: _EffectiveHistory
     held: _Held | None
+    expire_after: _Expiry
     s3: _Bucket | None
     sharing: _Value
     may_publish: _Value | UnsetType = UNSET
@@ -216,7 +245,8 @@ class Policy(Struct):
     :param history_warnings: the history fields that have no effect, and why.
     :param quota_warnings: says so if the directory's quota is below its usage, and what a child quota that this
         request sets will refuse and purge.
-    :param estimate: present with dry_run.
+    :param estimate: present with dry_run, except for expire_after.
+    :param expiring: present if the request has expire_after, and files then expire in the directory.
     :param sharing: always explicit.
     """
 
@@ -231,6 +261,7 @@ class Policy(Struct):
     quota_warnings: list[str]
     sharing: str
     estimate: PolicyEstimate | UnsetType = UNSET
+    expiring: _Expiring | UnsetType = UNSET
 
 
 class _OwnPolicy(Struct):
@@ -285,19 +316,26 @@ class PolicyResource:
         """
         Change the policy of a directory.
 
-        The history, except firm, and others_may_create require manage. If the parent has a child quota, quota
-        requires manage on the parent. The rest is for administrators. Existing files follow a new storage policy in
-        the background.
+        The history, except firm, expire_after and others_may_create require manage. If the parent has a child
+        quota, quota requires manage on the parent. The rest is for administrators. Existing files follow a new
+        storage policy in the background, and get the full period of a new expire_after.
         """
         path = request.path
         if not _DRY_RUN.of(request):
             if CURSOR.of(request) is not None:
                 raise BadRequest("cursor applies only with dry_run=true")
             view = await self._apply(request.principal, path, body)
-            return await self._describe(path, view, await self._child_quota_warnings(request, body, view))
+            policy = await self._describe(path, view, await self._child_quota_warnings(request, body, view))
+            if body.expire_after is UNSET:
+                return policy
+            return _with_count(policy, await self._policies.count_expiring(request.principal, path))
         for name in ("others_may_create", "may_publish", "sharing"):
             if getattr(body, name) is not UNSET:
                 raise BadRequest(f"{name} needs no space, and can't be part of a dry run")
+        if body.expire_after is not UNSET:
+            await self._filesystem.session(request.principal).require_level(path, Level.READ)
+            view, affected = await self._policies.preview_expiry(request.principal, path, _parse(body))
+            return _with_count(await self._describe(path, view, []), affected)
         after = position(request, path, recursive=True)
         view, estimate = await self._policies.preview(request.principal, path, _parse(body), after)
         page = asdict(estimate)
@@ -346,6 +384,8 @@ def _parse(body: PolicyChange) -> Change:
         history=HistoryPolicy(**history),
         unset_history=_unset(history),
         child_quota=body.child_quota,
+        expire_after=None if body.expire_after is UNSET else body.expire_after,
+        unset_expiry=body.expire_after is None,
     )
 
 
@@ -367,6 +407,7 @@ def _describe(
         others_may_create=_Value(**asdict(view.others_may_create)),
         history=_EffectiveHistory(**_values(view.history.effective)),
         held=held and _Held(held[0], rfc3339(held[1])),
+        expire_after=_expiry(view.expiry),
         s3=None if bucket is None else _bucket(bucket),
         sharing=_Value(_EXPLICIT, None),
         may_publish=_Value(**asdict(view.may_publish)) if view.may_publish.source else UNSET,
@@ -385,6 +426,16 @@ def _describe(
         _EXPLICIT,
         estimate,
     )
+
+
+def _expiry(view: ExpiryView | None) -> _Expiry:
+    if view is None:
+        return _Expiry(0, None, None, None, is_stopped=False)
+    return _Expiry(view.after, view.source, view.user, rfc3339(view.since), view.is_stopped)
+
+
+def _with_count(policy: Policy, affected: Affected | None) -> Policy:
+    return policy if affected is None else msgspec.structs.replace(policy, expiring=_Expiring(**asdict(affected)))
 
 
 def _bucket(found: BucketPolicy) -> _Bucket:

@@ -22,7 +22,7 @@ from callfs.metadata.raft.codec import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "a82e674ebc15b77d8717fa691c8fd62817b2410736c985d459b740f73df418f7"
+WIRE_FORMAT = "86ea656e300cdec04494e4c8a76c4f9c3d48528526e620873a98aa538413cd40"
 """
 Of all kinds and their fields. A change needs a new format, and perhaps a conversion in
 ``callfs/migrations/raft/commands.py``; see "Change the format" in ``docs/extending.rst``. Then update this digest.

@@ -15,7 +15,7 @@ from callfs.metadata.buckets.directories import (
     PutDirectoryMarker,
 )
 from callfs.metadata.buckets.objects import is_implicit
-from callfs.metadata.commands import Command, CreateDirectory, Written
+from callfs.metadata.commands import Command, CreateDirectory, Remove, Written
 from callfs.metadata.decisions.effects import (
     AddInode,
     ChangeInode,
@@ -26,7 +26,9 @@ from callfs.metadata.decisions.effects import (
 )
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.namespace.create import create_directory
+from callfs.metadata.decisions.namespace.expiry import check_expired, is_plain_directory
 from callfs.metadata.decisions.namespace.grants import index, is_at_limit
+from callfs.metadata.decisions.namespace.remove import remove
 from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
 from callfs.metadata.decisions.tree.lookup import (
@@ -163,10 +165,16 @@ def prune_directory(command: PruneDirectory, facts: Facts) -> Decision:
     """Decide :class:`PruneDirectory`."""
     access = Access.along(command.principal, facts.chain(command.path))
     *ancestors, directory = access.chain
-    if directory.path != command.path or not is_prunable(directory) or not access.may_delete():
+    is_eligible = is_prunable(directory) if command.reached_at is None else is_plain_directory(directory)
+    if directory.path != command.path or not is_eligible or not access.may_delete():
         return Decision(False)
     if facts.has_children(directory.id) or facts.links_of(directory.id):
         return Decision(False)
+    if command.reached_at is not None:
+        check_expired(access, command.path, command.reached_at, facts)
+        at = command.at
+        removal = Remove(at=at, principal=command.principal, path=command.path, garbage_not_before_at=at)
+        return Decision(True, remove(removal, facts).effects)
     entries = ForeignEntries(facts)
     entries.change(ancestors, entries.is_foreign(directory, ancestors[-1]), after=False)
     effects = (

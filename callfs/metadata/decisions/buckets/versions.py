@@ -38,6 +38,7 @@ from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.retention import demote_version, hidden_directory_effects
 from callfs.metadata.decisions.history.tracking import record_fate
 from callfs.metadata.decisions.history.versions import check_has_lock, find_record, item_chain, new_marker
+from callfs.metadata.decisions.namespace.expiry import check_expired
 from callfs.metadata.decisions.namespace.remove import remove
 from callfs.metadata.decisions.namespace.rename import changed_headers, check_destination_locks, move_effects
 from callfs.metadata.decisions.tree import changes
@@ -132,6 +133,8 @@ def delete_object(command: DeleteObject, facts: Facts) -> Decision:
     target = _find(facts, lookup, command.version_id)
     if command.unchanged is not None and (target is None or command.unchanged != _state_of(target)):
         raise _changed(command)
+    if command.reached_at is not None:
+        check_expired(lookup.access, command.path, command.reached_at, facts)
     if target is None:
         _check_may_delete_missing(lookup)
     elif target.file is None or command.version_id is None:

@@ -8,6 +8,7 @@ Decisions that change the directory tree.
 - ``succession``: passes a file's links and history to the file that replaces it
 - ``moving_out``: keeps members from taking other users' entries out of a share
 - ``grants``, ``policies``: change a directory's grants, and its policies and quota
+- ``expiry``: the rules of expiry policies
 - ``retained_access``: makes an item of the history private, or revokes its grants
 - ``members``: the grants that the owner of a private directory can give without ``manage``
 """

@@ -22,6 +22,7 @@ from callfs.metadata.decisions.effects import Effect, RemoveLink
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.protection import check_not_protected
 from callfs.metadata.decisions.history.tracking import record_fate
+from callfs.metadata.decisions.namespace.expiry import unindex_expiry
 from callfs.metadata.decisions.namespace.grants import index, unindex
 from callfs.metadata.decisions.namespace.policies import index_child_quota
 from callfs.metadata.decisions.namespace.retained_access import change_retained
@@ -29,6 +30,7 @@ from callfs.metadata.decisions.namespace.succession import moved_links
 from callfs.metadata.decisions.tree import lock_records
 from callfs.metadata.decisions.tree.lookup import already_exists_error, check_may_write
 from callfs.metadata.decisions.tree.write_locks import end_locks
+from callfs.metadata.history.expiry import own_expiry
 from callfs.metadata.history.items import retained_of
 from callfs.metadata.history.lineage import FATES, Fate
 from callfs.metadata.history.policy import NO_HISTORY, own_history
@@ -69,6 +71,7 @@ def check_may_replace(source: Access, destination: Access, facts: Facts, at: int
         # The new subdirectories cannot be checked one by one, and only a manager may raise their quotas.
         raise _needs_manage(f"{replaced.path} has a child quota, so replacing it")
     has_settings = ACCESS_ATTRIBUTE in (moved.headers or ()) or own_history(moved) != NO_HISTORY
+    has_settings |= own_expiry(moved) is not None
     if has_settings and not source.may_manage(facts.foreign_entries(moved.id)):
         raise _needs_manage(f"{moved.path} would lose its grants and its policy, which")
     if is_private(moved.mode):
@@ -176,6 +179,10 @@ def _pass_records(facts: Facts, at: int, source: Inode, replaced: Inode, success
             effects.append(BUCKET_SETTINGS.create(record_name(name, successor.id), stored.value))
     if has_child_quota(source) or has_child_quota(successor):
         effects += index_child_quota(successor)
+    if own_expiry(replaced) is not None:  # the successor enters the index as it is stored
+        effects += unindex_expiry(replaced)
+    elif own_expiry(source) is not None:
+        effects += unindex_expiry(source)
     if own_policy(successor).s3_after:
         effects += restart(TIERING, successor.id, at)
     return effects

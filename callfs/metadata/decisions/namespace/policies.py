@@ -1,4 +1,4 @@
-"""The decision that changes a directory's storage policy, history policy and quotas."""
+"""The decision that changes a directory's storage policy, history policy, expiry policy and quotas."""
 
 from collections.abc import Sequence
 
@@ -11,6 +11,7 @@ from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.retention import hidden_directory_effects
 from callfs.metadata.decisions.history.tracking import has_history
+from callfs.metadata.decisions.namespace.expiry import with_changed_expiry
 from callfs.metadata.decisions.tree.lookup import check_may_manage, existing_entry
 from callfs.metadata.history.giving_way import LAST_CHANGE, RULE_CHANGES
 from callfs.metadata.history.items import HIDDEN_DIRECTORIES, index_item, original_path, retained_of, unindex_item
@@ -49,9 +50,12 @@ def set_directory(command: SetDirectory, facts: Facts) -> Decision:
     directory = access.inode
     if not directory.is_directory:
         raise NotADirectory(f"{command.path} is a file; a policy belongs to a directory")
-    if not is_delegated or command.history != NO_HISTORY or command.unset_history:
+    # A delegated quota and the expiry policy have checks of their own.
+    if not (is_delegated or command.changes_expiry) or command.history != NO_HISTORY or command.unset_history:
         check_may_manage(access, facts, "policy")
     changed, effects = _with_changed_history(command, access, facts)
+    changed, expiring = with_changed_expiry(command, access, changed, facts)
+    effects += expiring
     if unknown := set(command.unset) - set(StoragePolicy.__struct_fields__):
         raise BadRequest(f"a storage policy has no field {min(unknown)[:64]!r}")
     old = own_policy(directory)

@@ -47,6 +47,7 @@ from callfs.metadata.decisions.history.tracking import (
     track_save,
 )
 from callfs.metadata.decisions.namespace import directory_succession
+from callfs.metadata.decisions.namespace.expiry import check_may_move_in, with_restarted_expiry
 from callfs.metadata.decisions.namespace.moving_out import check_may_move_out
 from callfs.metadata.decisions.namespace.readers import BY_CHMOD, copied_mode, mark_after_chmod
 from callfs.metadata.decisions.namespace.replacing import leave_name, local_mode_of, succession_of_move
@@ -114,6 +115,7 @@ def move(command: Move, facts: Facts) -> Decision:
     check_destination(command, access, lookup, facts)
     foreign = facts.foreign_entries(inode.id) if inode.is_directory else 0
     check_may_move_out(access, lookup.ancestors, foreign, command.at)
+    check_may_move_in(access, lookup, foreign)
     succession = None
     if command.readers is not None:
         succession = succession_of_move(command, inode, lookup, facts)
@@ -144,6 +146,7 @@ def _replace_directory(command: Move, access: Access, lookup: PathLookup, facts:
     directory_succession.check_may_replace(access, lookup.access, facts, at)
     _check_takeover(access, lookup.chain, facts)
     check_may_move_out(access, lookup.chain, facts.foreign_entries(inode.id), at)
+    check_may_move_in(access, lookup, facts.foreign_entries(inode.id), inherits=True)
     _check_conditions(command, access, lookup, facts)
     check_replacement_fits(command, inode, ancestors, lookup.chain)
     _, charges = charge_mover(command, inode, access.chain, lookup.chain, facts)
@@ -202,6 +205,7 @@ def _set_attributes(
         mark = mark_after_chmod(changed.mode, ignores_mode)
         changed = system_attributes.with_attribute(changed, system_attributes.IGNORED_MODE, mark)
     changed = with_reader_periods(inode, changed, ancestors, command.at)
+    changed = with_restarted_expiry(inode, changed, ancestors, command.at)
     saving: Sequence[Effect] = ()
     is_opened = is_private(inode.mode) and not is_private(changed.mode)
     privacy = track_privacy(facts, inode, changed, ancestors)

@@ -24,6 +24,7 @@ from callfs.metadata.decisions.history.retention import retain_content, retained
 from callfs.metadata.decisions.history.tracking import as_moved, record_fate, track_move
 from callfs.metadata.decisions.history.versions import with_new_version
 from callfs.metadata.decisions.namespace.directory_succession import take_back_settings
+from callfs.metadata.decisions.namespace.expiry import check_may_move_in
 from callfs.metadata.decisions.namespace.grants import SHARED, blocking_flag, unindex
 from callfs.metadata.decisions.namespace.moving_out import check_may_move_out
 from callfs.metadata.decisions.namespace.rename import check_destination, check_destination_locks, move_effects
@@ -286,6 +287,7 @@ def _check_stays_kept(command: Restore, facts: Facts, access: ItemAccess, inode:
     needs_copy = Conflict(f"{command.path} must stay in the history; copy it instead", **{NEEDS_COPY: True})
     try:
         check_may_move_out(access.now, lookup.ancestors, foreign, command.at)
+        check_may_move_in(access.now, lookup, foreign)
     except PermissionDenied:
         raise needs_copy from None
     user = replace(command.principal, level=Level.MANAGE, scope=paths.ROOT)  # they may have another key

@@ -101,8 +101,13 @@ def check_may_delete(access: Access) -> None:
 
 def check_may_manage(access: Access, facts: Facts, setting: str) -> None:
     """Check that a setting of a directory may be changed."""
+    check_manages(access, facts.foreign_entries(access.inode.id), setting)
+
+
+def check_manages(access: Access, foreign_entries: int, setting: str) -> None:
+    """Like :func:`check_may_manage`, for a known foreign entry count."""
     path = access.inode.path
-    if access.may_manage(facts.foreign_entries(access.inode.id)):
+    if access.may_manage(foreign_entries):
         return
     if access.level >= Level.MANAGE:
         raise PermissionDenied(

@@ -34,6 +34,8 @@ function effectiveRows(policy, part) {
 function warningsOf(policy, part) {
   if (part === "storage") return policy.warnings;
   if (part === "quota") return policy.quota_warnings;
+  const expiry = policy.effective.expire_after;
+  if (part === "expire_after" && expiry.is_stopped) return [`nothing expires, because ${expiry.set_by} no longer manages ${expiry.source}; set the period again`];
   if (part !== "history") return [];
   const { held } = policy.effective;
   const pending = held && `firm retention of ${durationText(held.keep)} applies until ${dateText(held.until, true)}, despite its reduction`;
@@ -49,7 +51,8 @@ function Part({ policy, part, onChanged }) {
   }
   function source(row) {
     if (row.isInherited) return html`${link(parentOf(policy.path))}, for each subfolder`;
-    return row.source === null ? "Default" : row.source === policy.path ? "This folder" : link(row.source);
+    const folder = row.source === null ? "Default" : row.source === policy.path ? "This folder" : link(row.source);
+    return row.set_by ? html`${folder} (${row.set_by}, ${dateText(row.set_at, true)})` : folder;
   }
   const columns = [["Setting", (row) => row.setting.label], ["Value", valueText], ["Set by", source]];
   return html`
@@ -71,7 +74,9 @@ function hasStoragePolicy({ effective }) {
 /** The parts of a policy. Without a second disk, storage comes last, and is folded unless it has been set. */
 function Parts({ policy, hasSeveralDisks, onChanged }) {
   const isBucket = policy.path !== "/" && parentOf(policy.path) === "/";
-  const parts = Object.keys(PARTS).filter((part) => (isBucket || !PARTS[part].isForBuckets) && (part !== "child_quota" || part in policy));
+  const canExpire = policy.path !== "/" && policy.path !== "/home";
+  const isOffered = (part) => (isBucket || !PARTS[part].isForBuckets) && (part !== "child_quota" || part in policy) && (part !== "expire_after" || canExpire);
+  const parts = Object.keys(PARTS).filter(isOffered);
   const view = (part) => html`<${Part} key=${part} policy=${policy} part=${part} onChanged=${onChanged} />`;
   const [startsOpen] = useState(() => hasStoragePolicy(policy));
   if (hasSeveralDisks) return parts.map(view);

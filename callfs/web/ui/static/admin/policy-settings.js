@@ -28,6 +28,10 @@ export const PARTS = {
       { name: "firm", label: "Firm retention", kind: FLAG, hint: "Nobody can destroy the history early. For top-level folders only." },
     ],
   },
+  expire_after: {
+    title: "Expiry",
+    settings: [{ name: "expire_after", label: "Delete files after", kind: DURATION, none: "Never", hint: "Counted from a file's last change. For example 10 min or 7 days, or 0 for never" }],
+  },
   storage: {
     title: "Storage",
     settings: [
@@ -118,6 +122,19 @@ function confirmHistory(policy, changes, submit) {
   return submit();
 }
 
+/** Confirm a change after which files expire, with their number. */
+async function confirmExpiry(path, changes, submit) {
+  const { expiring, effective } = await call("PATCH", urlOf(path, { dry_run: true }, "policy"), changes);
+  if (!expiring) return submit();
+  const keep = effective.history.keep.value;
+  const fate = effective.s3?.versioning === "enabled" ? "stay as noncurrent S3 versions" : keep ? `stay in the trash for ${durationText(keep)}` : "cannot be restored";
+  const effect = html`
+    <p><strong>${!expiring.is_complete && "At least "}${countText(expiring.files, "existing file")}</strong> will be deleted in ${durationText(effective.expire_after.value)}, unless changed again. Subfolders that this leaves empty are deleted too.</p>
+    <p>Expired files ${fate}. Other users' private files do not expire.</p>
+  `;
+  return confirmValues(`Let files in ${path} expire?`, "expire_after", changes, effect, submit);
+}
+
 /** Say which subfolders already exceed new limits. A subfolder with a limit of its own may be exempt. */
 async function exceedingText(path, limits) {
   const { children, next_cursor: hasMore } = await get(urlOf(path, { limit: 1000 }, "child-usage"));
@@ -158,11 +175,14 @@ export function editPart(policy, part) {
     <${Settings} settings=${settings} values=${own} placeholder=${placeholder} />
   `;
   async function submit(values) {
-    const changes = changedSettings(settings, own, values, placeholder);
+    // Saving the same period again resumes a policy that has stopped.
+    const isResumed = part === "expire_after" && policy.effective.expire_after.is_stopped && values[part].trim();
+    const changes = changedSettings(settings, isResumed ? {} : own, values, placeholder);
     if (!Object.keys(changes).length) return false;
     const apply = () => call("PATCH", urlOf(policy.path, {}, "policy"), isSingleValue ? changes : { [part]: changes });
     if (part === "storage") return (await confirmStorage(policy.path, changes, apply)) ?? notApplied();
     if (part === "history") return (await confirmHistory(policy, changes, apply)) ?? notApplied();
+    if (part === "expire_after") return (await confirmExpiry(policy.path, changes, apply)) ?? notApplied();
     if (part === "child_quota") return (await confirmChildQuota(policy, changes, apply)) ?? notApplied();
     return apply();
   }
