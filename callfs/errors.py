@@ -230,6 +230,12 @@ class PreconditionFailed(CallFSError):
     code = "PRECONDITION_FAILED"
 
 
+class LockLost(CallFSError):
+    """A lock that the request names has ended. Unlike after a failed precondition, no second attempt can help."""
+
+    code = "LOCK_LOST"
+
+
 class UnsupportedMediaType(CallFSError):
     """
     The format of the body is not supported, so storing it would not give the content that the client intended.

@@ -355,6 +355,8 @@ class Preconditions(msgspec.Struct, omit_defaults=True, frozen=True):
         suffices; see :mod:`callfs.fs.deliveries`.
     :param if_readable: whether the principal must be able to read the entry that is removed or moved.
     :param if_unchanged_since: a timestamp. The ctime of an existing entry must not be later.
+    :param leases: the tokens of leases, on any paths, that the principal must still hold. They also count as
+        submitted; see :mod:`callfs.metadata.decisions.tree.leases`.
     """
 
     if_match: tuple[str, ...] | None = None
@@ -368,6 +370,11 @@ class Preconditions(msgspec.Struct, omit_defaults=True, frozen=True):
     delivery: str | None = None
     if_readable: bool = False
     if_unchanged_since: int | None = None
+    leases: tuple[str, ...] = ()
+
+    def only_locks(self) -> Preconditions:
+        """Return the conditions that apply to every step of a request, whatever its path."""
+        return Preconditions(lock_tokens=self.lock_tokens, leases=self.leases)
 
 
 NO_PRECONDITIONS = Preconditions()

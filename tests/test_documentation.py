@@ -69,6 +69,7 @@ def lines(page: Path) -> Iterator[tuple[str, list[str]]]:
     """Every command that an example of a page runs: its full name, and its options."""
     for found in COMMAND_LINE.finditer(page.read_text().replace("\\\n", " ")):
         words = shlex.split(found[1].replace("'", "").replace('"', ""))
+        words = words[: words.index("--")] if "--" in words else words  # the rest belongs to another program
         name = f"callfs {words[0]}"
         if len(words) > 1 and f"{name} {words[1]}" in COMMANDS:
             name = f"{name} {words[1]}"

@@ -22,6 +22,7 @@ The package imports no server code. Apart from the fsspec adapter, it depends on
 ``tree_copies.py``       Has the server copy a directory
 ``readers.py``           The intents that say who should read a result
 ``links.py``             The methods for share links
+``locks.py``             :class:`Lock` and its method
 ``thumbnails.py``        :class:`Thumbnail` and its method
 ``tokens.py``            :class:`Token` and the method that signs one
 ``names.py``             :func:`safe_join`, for untrusted names
@@ -56,10 +57,11 @@ The package imports no server code. Apart from the fsspec adapter, it depends on
 """
 
 # asyncio would delay every command.
-__lazy_modules__ = ["callfs.client.aio.client", "callfs.client.aio.streams"]
+__lazy_modules__ = ["callfs.client.aio.client", "callfs.client.aio.locks", "callfs.client.aio.streams"]
 
 from callfs.client.accounts import Account, Key, Me, NewUser
 from callfs.client.aio.client import AsyncClient
+from callfs.client.aio.locks import AsyncLock
 from callfs.client.aio.streams import AsyncDownload, AsyncWatch
 from callfs.client.changes import Change, ChangePage, Watch
 from callfs.client.client import Client
@@ -90,6 +92,7 @@ from callfs.client.errors import (
     LinkExpired,
     LinkNotFound,
     LinkUsed,
+    LockLost,
     MetadataUnavailable,
     MethodNotAllowed,
     NotADirectory,
@@ -128,6 +131,7 @@ from callfs.client.history import (
     WayIn,
 )
 from callfs.client.local_files import safe_local_join
+from callfs.client.locks import Lock
 from callfs.client.moves import Moved, Reader
 from callfs.client.names import safe_join
 from callfs.client.policies import Policy, PolicyPreview, RecallBatch
@@ -148,6 +152,7 @@ __all__ = [
     "ApiError",
     "AsyncClient",
     "AsyncDownload",
+    "AsyncLock",
     "AsyncWatch",
     "AuthenticationFailed",
     "BadRequest",
@@ -186,6 +191,8 @@ __all__ = [
     "LinkExpired",
     "LinkNotFound",
     "LinkUsed",
+    "Lock",
+    "LockLost",
     "Login",
     "Loss",
     "Me",

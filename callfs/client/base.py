@@ -1,10 +1,12 @@
 """The base of :class:`~callfs.client.Client`: sends requests, retries them and decodes the responses."""
 
+import copy
 import json
 import re
 import ssl
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from http import HTTPStatus
 from types import TracebackType
 from typing import Any, NoReturn, Self
@@ -22,6 +24,9 @@ from callfs.client.values import NOT_CALLFS
 PAGE_ENTRIES = 1000
 FILES = "/v1/files"
 
+LOCK_HEADER = "X-CallFS-Lock"
+_CHANGING_FILES = (FILES, "/v1/uploads", "/v1/copies", "/v1/history", "/v1/rollback", "/v1/erase")
+"""The routes that change files. Those that cannot depend on a lock refuse to run under one."""
 _KEY = re.compile(r"[\x21-\x7e]+")
 
 
@@ -45,6 +50,7 @@ class BaseClient:
         self._connections = ConnectionPool(url, headers, timeout_seconds, tls, address=address)
         self._origin = OriginCheck(self._connections.health)
         self._retries = Retries(patience_seconds)
+        self._lock_headers: Mapping[str, str] = {}
         self.url = self._connections.url
 
     def __enter__(self) -> Self:
@@ -58,6 +64,19 @@ class BaseClient:
     def close(self) -> None:
         """Close the idle keep-alive connections."""
         self._connections.close()
+
+    def _naming(self, *lock_ids: str) -> Self:
+        """Return a client with the same connections, whose changes also name these locks."""
+        client = copy.copy(self)
+        if lock_ids:
+            client._lock_headers = {LOCK_HEADER: ",".join((*self._lock_headers.values(), *lock_ids))}
+        return client
+
+    def _impatient(self, timeout_seconds: float) -> Self:
+        """Return a client with connections of its own, which waits no longer for a change than for a read."""
+        client = copy.copy(self)
+        client._connections = self._connections.with_timeout(timeout_seconds)
+        return client
 
     def _pages(self, target: str, query: Mapping[str, str], field: str) -> Iterator[Any]:
         """Yield the items in ``field`` of every page of a listing."""
@@ -85,6 +104,8 @@ class BaseClient:
         return self._retries.run(lambda: self._send_once(request), self._retry_predicate(request))
 
     def _send_once(self, request: Request) -> Response:
+        if self._lock_headers and _changes_files(request):
+            request = replace(request, headers={**request.headers, **self._lock_headers})
         response = self._connections.send(request)
         if response.status < HTTPStatus.MULTIPLE_CHOICES:
             if self._origin.is_foreign(response):
@@ -117,6 +138,10 @@ class BaseClient:
             return self._connections.has_responded and may_retry(error, idempotent=request.repeatable)
 
         return should_retry
+
+
+def _changes_files(request: Request) -> bool:
+    return request.method not in ("GET", "HEAD") and request.target.startswith(_CHANGING_FILES)
 
 
 def path_target(path: ServerPath, query: Mapping[str, str] | None = None, route: str = FILES) -> str:

@@ -6,6 +6,7 @@ from callfs.client.copies import CopyMethods
 from callfs.client.erase import EraseMethods
 from callfs.client.history import HistoryMethods
 from callfs.client.links import LinkMethods
+from callfs.client.locks import LockMethods
 from callfs.client.shares import ShareMethods
 from callfs.client.sign_in import SignInMethods
 from callfs.client.status import StatusMethods
@@ -20,6 +21,7 @@ class Client(
     CopyMethods,
     ShareMethods,
     LinkMethods,
+    LockMethods,
     ChangeMethods,
     WebhookMethods,
     HistoryMethods,

@@ -223,6 +223,15 @@ class ConnectionPool:
         self.has_responded = True
         return Response(self, connection, file, reader, request)
 
+    @property
+    def timeout_seconds(self) -> float:
+        """The socket timeout."""
+        return self._timeout_seconds
+
+    def with_timeout(self, seconds: float) -> ConnectionPool:
+        """Return an empty pool for the same server, with one timeout for all requests."""
+        return ConnectionPool(self.url, self._headers, seconds, self._tls, seconds, self._address)
+
     def probe(self) -> ApiError | None:
         """
         Send a request that is never queued, on a new connection. Return its error response, if any.

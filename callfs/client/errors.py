@@ -290,6 +290,12 @@ class PreconditionFailed(ApiError):
     code = "PRECONDITION_FAILED"
 
 
+class LockLost(ApiError):
+    """A lock has expired or was released, so another client may have taken over. The change was not made."""
+
+    code = "LOCK_LOST"
+
+
 class PayloadTooLarge(ApiError, OSError):
     """The content exceeds the server's size limit."""
 
@@ -359,7 +365,7 @@ class Unavailable(ApiError):
 
 
 class ResourceLocked(Unavailable):
-    """Another request is modifying the resource."""
+    """Another client holds a lock on the resource, or is modifying it."""
 
     code = "RESOURCE_LOCKED"
 

@@ -51,6 +51,7 @@ class Shutdown:
         site_stopped = node.site.stop(self._remaining_seconds())
         first_jobs_stopped = self._stop_jobs(node.jobs.stopping_first)
         node.filesystem.changes.stop()  # the site would otherwise wait for the long polls
+        node.filesystem.leases.stop()
         # Short requests finish in the first half. Long ones need the second to store what they have received.
         halfway = self._reactor.callLater(self._remaining_seconds() / 2, self._end_long_requests)
         await gatherResults([site_stopped, node.transfers.stop(), workers_stopped])

@@ -31,7 +31,7 @@ The users' file operations, built on :mod:`callfs.storage`, the metadata store a
 - ``erase/``: destroys a path together with its history and uploads
 - ``devices``: names the keys that the history records
 - ``changes/``, ``feed_entries``, ``webhooks/``: the change feed and its subscribers
-- ``write_locks``: WebDAV locks
+- ``write_locks``, ``leases``: the locks of WebDAV, and of the REST API
 - ``copies/``: server-side copies
 - ``links/``: share links
 - ``uploads/``, ``open_multipart``: resumable uploads, and the multipart uploads of S3 by user

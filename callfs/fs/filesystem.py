@@ -19,6 +19,7 @@ from callfs.fs.handles.table import Handles
 from callfs.fs.history.service import History
 from callfs.fs.history.ways_in import TrashAccess
 from callfs.fs.imports.service import Imports
+from callfs.fs.leases import Leases
 from callfs.fs.links.shared import SharedLinks
 from callfs.fs.links.tokens import LinkTokens
 from callfs.fs.listing import Listing
@@ -63,6 +64,7 @@ class Filesystem:
     :ivar buckets: the operations of the S3 API.
     :ivar copies: the copies that run in the background.
     :ivar imports: the operations of ``callfs import``.
+    :ivar leases: the locks of the REST API.
     :ivar grants: the access settings of directories.
     :ivar previews: the predictions of who gains and loses access by an operation.
     :ivar publishing: the policies and ACLs that make buckets and objects public.
@@ -97,6 +99,7 @@ class Filesystem:
         self.links = SharedLinks(context, tokens, in_main_process)
         self.copies = BackgroundCopies(context)
         self.failed_replacements = FailedReplacements(context)
+        self.leases = Leases(context)
         self.grants = Grants(context)
         self.people = People(context)
         self.previews = Previews(context, self.links)

@@ -34,6 +34,9 @@ class Prefetched:
         """Return the first records of a range."""
         return cast(Sequence[Row], self._fact("records", start, end, limit))
 
+    def lock(self, path: str) -> None:
+        """Do nothing, because no effects are applied."""
+
     def add_chain(self, path: str, chain: Sequence[Inode]) -> None:
         """Supply the inodes along a path, which saves a restart."""
         self._facts["get_chain", path] = chain

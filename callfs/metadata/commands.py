@@ -370,7 +370,7 @@ class Move(Command[Moved], omit_defaults=True, frozen=True, kw_only=True, tag="m
 
 class WriteLock(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """
-    A WebDAV write lock, which prevents changes by other clients until it expires.
+    A write lock, which prevents changes by other clients until it expires.
 
     :param path: the path of the file or directory. The lock ends when the inode there is moved or removed.
     :param exclusive: whether the lock excludes all other locks on the resource.
@@ -379,6 +379,7 @@ class WriteLock(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     :param delivered_by: the ID of the key that took the lock with only ``append``, for a file that it is uploading.
         It is empty for a key in the configuration.
     :param key_id: the stored key or session that took or last refreshed the lock, which ends with it.
+    :param is_lease: whether changes can depend on the lock; see :mod:`callfs.metadata.decisions.tree.leases`.
     """
 
     token: str
@@ -391,6 +392,7 @@ class WriteLock(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     owner: str = ""
     delivered_by: str | None = None
     key_id: str | None = None
+    is_lease: bool = False
 
 
 class Locked(msgspec.Struct, frozen=True):
@@ -405,6 +407,10 @@ class LockPath(Command[Locked], frozen=True, kw_only=True, tag="lock_path"):
     Lock a file or directory for writing. See :class:`WriteLock` for the fields.
 
     :param delivery: as in :class:`callfs.model.Preconditions`.
+    :param within: set to take a lease. It has the tokens of the principal's leases that must still be held, and
+        that do not conflict with the new one.
+    :raises callfs.errors.LockLost: one of those has ended.
+    :raises callfs.errors.Conflict: the token of a new lease is in use.
     :raises callfs.errors.FileNotFound: the path does not exist.
     :raises callfs.errors.PermissionDenied: the inode belongs to another user.
     :raises callfs.errors.ResourceLocked: a conflicting lock exists.
@@ -419,6 +425,7 @@ class LockPath(Command[Locked], frozen=True, kw_only=True, tag="lock_path"):
     deep: bool
     owner: str
     delivery: str | msgspec.UnsetType = msgspec.UNSET
+    within: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
 
     def locks(self) -> tuple[str, ...]:
         return (self.path, f"locks of {self.principal.user}")
@@ -451,6 +458,38 @@ class UnlockPath(Command[Unlocked], frozen=True, kw_only=True, tag="unlock_path"
 
     :raises callfs.errors.Conflict: no lock with this token covers the path.
     :raises callfs.errors.PermissionDenied: the lock belongs to another user.
+    """
+
+    principal: Principal
+    path: str
+    token: str
+
+    def locks(self) -> tuple[str, ...]:
+        return (self.path,)
+
+
+class RenewLease(Command[WriteLock], frozen=True, kw_only=True, tag="renew_lease"):
+    """
+    Extend one of the principal's leases. Its path need not exist any longer.
+
+    :raises callfs.errors.LockLost: the principal has no such lease on the path.
+    :raises callfs.errors.PermissionDenied: the principal may no longer write the entry.
+    """
+
+    principal: Principal
+    path: str
+    token: str
+    ends_at: int
+
+    def locks(self) -> tuple[str, ...]:
+        return (self.path,)
+
+
+class ReleaseLease(Command[Unlocked], frozen=True, kw_only=True, tag="release_lease"):
+    """
+    End one of the principal's leases. Its path need not exist any longer.
+
+    :raises callfs.errors.LockLost: the principal has no such lease on the path.
     """
 
     principal: Principal

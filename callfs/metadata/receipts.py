@@ -20,7 +20,9 @@ from callfs.metadata.commands import (
     Move,
     PutFile,
     RefreshLock,
+    ReleaseLease,
     Remove,
+    RenewLease,
     Restore,
     SetEncryption,
     SettleClaim,
@@ -38,7 +40,7 @@ LookUp = Callable[[Sequence[bytes]], Awaitable[tuple[float, Collection[bytes]]]]
 """Takes command IDs, and returns the server's time in seconds and the IDs of the commands that it has applied."""
 
 _IN_FEED = (CreateFile, PutFile, CreateDirectory, Remove, Move, Restore, CompleteUpload, PruneDirectory)
-_TRANSIENT = (LockPath, RefreshLock, UnlockPath, BeginUpload, PutPart, AbortUpload)
+_TRANSIENT = (LockPath, RefreshLock, UnlockPath, RenewLease, ReleaseLease, BeginUpload, PutPart, AbortUpload)
 """The commands whose loss a client notices by itself, or that expire."""
 
 

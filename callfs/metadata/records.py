@@ -27,7 +27,7 @@ Key                              Exported  Value
 ``job/read-cache/<node>``        no        A diskless node whose read cache may have content
 ``job/refused/<name>``           no        The changes that an upgrade has refused
 ``layout/<goal>/<layout>/<ID>``  rebuilt   A file's entry in the layout index
-``lock/<path>``, ``locks-of/``   yes       A WebDAV lock, by path and by user
+``lock/<path>``, ``locks-of/``   yes       A write lock, by path and by user
 ``node/<ID>``                    no        A node's free space, and whether it has checked its disk
 ``recovery/hold``                yes       The hold on the blobs that predate a restore or a salvage
 ``recovery/lineage``             yes       The ID of a restored installation, and those of its ancestors

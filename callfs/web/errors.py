@@ -43,6 +43,7 @@ STATUS: Mapping[str, int] = frozendict(
         "LINK_USED": 410,
         "CURSOR_EXPIRED": 410,
         "PRECONDITION_FAILED": 412,
+        "LOCK_LOST": 412,
         "PAYLOAD_TOO_LARGE": 413,
         "URI_TOO_LONG": 414,
         "UNSUPPORTED_MEDIA_TYPE": 415,

@@ -141,6 +141,8 @@ class RestFrontEnd(FrontEnd):
         request = incoming.request(principal, target or route.target())
         if request.parameters:
             site.application.check_parameters(entry, head.method, request.parameters)
+        if head.method in MUTATING_METHODS and not entry.pattern.startswith(write_options.ROUTES_WITH_LEASES):
+            write_options.refuse_leases(head.headers)
         if entry.long_poll:
             incoming.begin_long_poll()
         return await route.call(request)

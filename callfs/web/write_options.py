@@ -38,6 +38,14 @@ ETAGS = (
 )
 DATE = (Parameter("If-Unmodified-Since", "Proceed only if there has been no change since this HTTP date."),)
 LOCK_TOKENS = (Parameter("If", "The tokens of WebDAV locks that the sender holds, and optionally an entity tag."),)
+LEASES = (
+    Parameter(
+        "X-CallFS-Lock",
+        "The comma-separated IDs of locks from /v1/locks, on any paths. 412 unless the sender still holds all.",
+    ),
+)
+ROUTES_WITH_LEASES = ("/v1/files/", "/v1/uploads", "/v1/copies", "/v1/locks/", "/dav/")
+"""The starts of the patterns whose changes honor :data:`LEASES`. All other routes refuse it."""
 IF_PRIVATE = (
     Parameter(
         "X-CallFS-If-Private",
@@ -107,7 +115,7 @@ PLACEMENT_PARAMETERS = (
 """The query parameters that correspond to :data:`PLACEMENT`, in the same order."""
 
 IF_ANCESTOR = IF_PRIVATE + IF_DIRECTORY
-CONDITIONS = ETAGS + DATE + LOCK_TOKENS
+CONDITIONS = ETAGS + DATE + LOCK_TOKENS + LEASES
 CHECKS = DIGESTS + MD5 + LENGTH
 _ATTRIBUTES = TYPE + STORED + TAGS + MODE + READERS + MTIME + OC_MTIME
 ALL = CONDITIONS + IF_ANCESTOR + IF_READABLE + CHECKS + RANGE + _ATTRIBUTES + PLACEMENT
@@ -121,6 +129,7 @@ _PLACEMENT_NAMES = {
 _RANGE_START = re.compile(r"[^0-9]*0*([0-9]{1,20})-")
 _RANGE_FROM_ZERO = re.compile(r"[^0-9]*0+-([0-9]{1,20})/([0-9]{1,20})")
 _NO_REMOVAL = {"it applies only when REST or WebDAV deletes or moves an entry": IF_READABLE}
+_NO_LEASES = "only the changes of files through REST, tus, WebSockets and WebDAV can depend on a lock"
 _MODE = re.compile(r"[0-7]{3,4}")
 _NOTHING: Mapping[str, Options] = frozendict()
 _NO_PARAMETERS: Mapping[str, str] = frozendict()
@@ -249,6 +258,7 @@ LINK = WriteOptions(
     | {
         "the link's directory decides who can read an upload": IF_ANCESTOR + MODE + READERS,
         "an anonymous sender cannot choose it": TAGS + MTIME + PLACEMENT,
+        _NO_LEASES: LEASES,
     },
     ignores=_OWNCLOUD
     | {
@@ -289,9 +299,12 @@ WEBDAV_COPY = WriteOptions(
 )
 BACKGROUND_COPY = WriteOptions(
     is_copy=True,
-    honors=READERS,
+    honors=READERS + LEASES,
     refuses={
-        "a copy of several entries has no conditions; copy one file with copy_from": CONDITIONS + IF_ANCESTOR,
+        "a copy of several entries has no conditions; copy one file with copy_from": ETAGS
+        + DATE
+        + LOCK_TOKENS
+        + IF_ANCESTOR,
         "a copy has the content and attributes of its source": RANGE + TAGS + MODE + MTIME,
         "the policy of its directory places a copy": PLACEMENT,
     },
@@ -303,6 +316,7 @@ _S3_REFUSES: dict[str, Options] = {
     "use x-amz-tagging and x-amz-meta-* instead": TAGS,
     "an object gets the time of its upload": MTIME,
     "the policy of its directory places an object": PLACEMENT,
+    _NO_LEASES: LEASES,
 }
 _S3_IGNORES: dict[str, Options] = {
     **_OWNCLOUD,
@@ -415,6 +429,12 @@ def refuse_readable(headers: Mapping[str, str]) -> None:
     """Refuse ``X-CallFS-If-Readable`` in a request that has no :class:`WriteOptions` and cannot honor it."""
     if "x-callfs-if-readable" in headers:
         raise BadRequest(f"X-CallFS-If-Readable isn't supported here: {next(iter(_NO_REMOVAL))}")
+
+
+def refuse_leases(headers: Mapping[str, str]) -> None:
+    """Refuse ``X-CallFS-Lock`` in a request that has no :class:`WriteOptions` and cannot honor it."""
+    if "x-callfs-lock" in headers:
+        raise BadRequest(f"X-CallFS-Lock isn't supported here: {_NO_LEASES}")
 
 
 def range_start(headers: Mapping[str, str]) -> int | None:

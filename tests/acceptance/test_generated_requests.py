@@ -30,6 +30,9 @@ Authorization = "Bearer {key}"
 [[operations]]
 include-path = "/v1/changes/{{path}}"
 parameters = {{ "query.wait" = 0 }}
+[[operations]]
+include-operation-id = "takeLock"
+parameters = {{ "query.wait" = 0, "query.ttl" = 1 }}
 [checks.negative_data_rejection]
 expected-statuses = ["4xx", "5xx"]
 """

@@ -55,6 +55,7 @@ PROBES = {
     "If-None-Match": Guard("*", needs_file=True),
     "If-Unmodified-Since": Guard("Mon, 01 Jan 2001 00:00:00 GMT", needs_file=True),
     "If": None,  # see the test of lock tokens
+    "X-CallFS-Lock": Guard("00000000-0000-4000-8000-000000000000"),
     "X-CallFS-If-Private": Guard("{bucket}", "{bucket}/private"),
     "X-CallFS-If-Directory": Guard("{bucket}/missing", "{bucket}/private"),
     "X-CallFS-If-Readable": Guard("true"),
@@ -426,6 +427,7 @@ NOT_IN_SFTP = {
     "version 3 has no checksums and no expected size": write_options.CHECKS,
     "its attributes have no names": write_options.TYPE + write_options.STORED + write_options.TAGS,
     "a removal or rename has no conditions": write_options.IF_READABLE,
+    "a request cannot name a lock": write_options.LEASES,
     "the directory's policy decides": write_options.PLACEMENT,
 }
 """The options that an SFTP client cannot express, by the reason."""

@@ -38,6 +38,7 @@ WITHOUT_JSON = {
     "user remove, group add, group remove, key revoke, webhook enable, webhook remove, config validate, "
     "node forget, node undrain, cluster remove, cluster transfer-leader, metadata import",
     "the output is already data": "cat, completion, config show, metadata export, metadata find, cluster token",
+    "the output is that of another command": "lock",
     "ls -r --json has the same entries": "tree",
     "they set up or run a node": "serve, server, config init, tls self-signed, cluster init, cluster join, "
     "cluster recover, cluster renew, setup",

@@ -1,4 +1,4 @@
-"""The contract of metadata stores: the locks of WebDAV's clients."""
+"""The contract of metadata stores: write locks and leases."""
 
 from typing import Any
 
@@ -6,13 +6,14 @@ from callfs.errors import (
     Conflict,
     FileNotFound,
     InsufficientStorage,
+    LockLost,
     PermissionDenied,
     PreconditionFailed,
     ResourceLocked,
 )
-from callfs.metadata.commands import LockPath, RefreshLock, UnlockPath
+from callfs.metadata.commands import LockPath, RefreshLock, ReleaseLease, RenewLease, UnlockPath
 from callfs.metadata.decisions.tree.write_locks import MAX_LOCK_CHARACTERS_PER_USER, MAX_LOCKS_PER_USER
-from callfs.model import Preconditions, Principal
+from callfs.model import Level, Preconditions, Principal
 from tests.contract.metadata_base import StoreTests
 from tests.support.commands import ADMIN
 
@@ -23,13 +24,128 @@ def knowing(*tokens: str) -> dict[str, Preconditions]:
     return {"preconditions": Preconditions(lock_tokens=tokens)}
 
 
+def naming(*tokens: str) -> dict[str, Preconditions]:
+    return {"preconditions": Preconditions(leases=tokens)}
+
+
 class WriteLockContract(StoreTests):
     """``LockPath``, ``RefreshLock``, ``UnlockPath``, and what a lock forbids."""
 
     def lock(self, path: str, user: str = "alice", **fields: Any) -> LockPath:
         at = self.make.tick()
         given = {"token": f"urn:uuid:{path}", "ends_at": at + LONG, "exclusive": True, "deep": False, "owner": ""}
-        return LockPath(at=at, principal=Principal(user), path=path, **given | fields)
+        return LockPath(at=at, path=path, **{"principal": Principal(user)} | given | fields)
+
+    def lease(self, path: str, token: str, user: str = "alice", **fields: Any) -> LockPath:
+        return self.lock(path, user, **{"token": token, "deep": True, "within": ()} | fields)
+
+    def renew(self, path: str, token: str, **principal: Any) -> RenewLease:
+        at, who = self.make.tick(), Principal(**{"user": "alice"} | principal)
+        return RenewLease(at=at, principal=who, path=path, token=token, ends_at=at + LONG)
+
+    def release(self, path: str, token: str, **principal: Any) -> ReleaseLease:
+        who = Principal(**{"user": "alice"} | principal)
+        return ReleaseLease(at=self.make.tick(), principal=who, path=path, token=token)
+
+    async def test_a_lease_fences_changes_to_any_path(self) -> None:
+        for path in ("/inbox/f", "/scratch/a", "/scratch/b"):
+            await self.apply(self.make.create(path))
+        await self.apply(self.lease("/inbox/f", "released"))
+        await self.refused(self.make.put("/inbox/f"), ResourceLocked)
+        await self.apply(self.make.move("/scratch/a", "/a", **naming("released")))
+        await self.refused(self.make.put("/a", principal=ADMIN, **naming("released")), LockLost)
+        await self.refused(self.make.put("/a", **naming("released", "unknown")), LockLost)
+        await self.apply(self.release("/inbox/f", "released"))
+        await self.apply(self.make.put("/inbox/f"))
+        await self.apply(self.lock("/inbox/f", token="webdav", ends_at=self.make.tick() + LONG))
+        await self.apply(self.lease("/a", "expired", ends_at=self.make.tick()))
+        for token in ("released", "expired", "webdav"):
+            for command in (
+                self.make.create("/new", **naming(token)),
+                self.make.put("/scratch/b", **naming(token)),
+                self.make.make_directory("/new", **naming(token)),
+                self.make.move("/scratch/b", "/b", **naming(token)),
+                self.make.remove("/scratch/b", **naming(token)),
+                self.lease("/scratch/b", "inner", within=(token,)),
+                self.renew("/inbox/f", token),
+            ):
+                await self.refused(command, LockLost)
+
+    async def test_a_succeeded_lease_is_lost_by_any_clock(self) -> None:
+        """A command that was delayed, or has the time of a slow node, cannot use or renew it."""
+        await self.apply(self.make.create("/d/f"))
+        for old, new in (("/d/f", "/d/f"), ("/d", "/d/f"), ("/d/f", "/d")):
+            delayed = self.make.create("/published", **naming("old")), self.renew(old, "old")
+            await self.apply(self.lease(old, "old", ends_at=self.make.tick()))
+            await self.apply(self.lock(new, principal=ADMIN, token="new", deep=True))
+            for command in delayed:
+                await self.refused(command, LockLost)
+            await self.apply(UnlockPath(at=self.make.tick(), principal=ADMIN, path=new, token="new"))
+
+    async def test_a_lease_outlasts_the_changes_of_its_holder(self) -> None:
+        own = naming("t")
+        await self.apply(self.make.create("/d/f"))
+        await self.apply(self.lease("/d/f", "t"))
+        for leave, replace in (
+            (self.make.remove("/d/f", **own), self.make.create("/d/f", **own)),
+            (self.make.move("/d/f", "/g", **own), self.make.move("/g", "/d/f", **own)),
+            (self.make.create("/h"), self.make.move("/h", "/d/f", overwrite=True, **own)),
+            (self.make.remove("/d", recursive=True, **own), self.make.create("/d/f", **own)),
+        ):
+            await self.apply(leave)
+            await self.apply(self.renew("/d/f", "t"))
+            await self.apply(replace)
+            await self.refused(self.make.put("/d/f"), ResourceLocked)
+            await self.apply(self.renew("/d/f", "t"))
+        await self.apply(self.make.move("/d/f", "/done", **own))
+        await self.apply(self.make.put("/done"))
+        await self.apply(self.make.create("/d/f"))
+        await self.apply(self.renew("/d/f", "t"))
+        await self.apply(self.make.put("/d/f"))  # the holder has never had this file
+        await self.refused(self.lease("/d/f", "next"), ResourceLocked)
+        await self.apply(self.release("/d/f", "t"))
+        await self.apply(self.lease("/d/f", "next"))
+        assert await self.store.verify() == []
+
+    async def test_the_holder_replaces_a_directory(self) -> None:
+        for path in ("/films/film/old", "/scratch/new"):
+            await self.apply(self.make.create(path))
+        await self.apply(self.lease("/films/film", "t"))
+        await self.apply(self.lease("/scratch", "s"))
+        await self.refused(
+            self.make.move("/scratch", "/films/film", replace_directory=True, **naming("t", "s", "lost")), LockLost
+        )
+        await self.apply(self.make.move("/scratch", "/films/film", replace_directory=True, **naming("t", "s")))
+        await self.refused(self.make.put("/films/film/new"), ResourceLocked)
+        await self.apply(self.release("/scratch", "s"))
+        await self.apply(self.release("/films/film", "t"))
+        await self.apply(self.make.put("/films/film/new"))
+        assert await self.store.verify() == []
+
+    async def test_nested_leases(self) -> None:
+        await self.apply(self.make.create("/d/f"))
+        await self.apply(self.lease("/d", "outer"))
+        await self.refused(self.lease("/d/f", "inner"), ResourceLocked)
+        await self.refused(self.lease("/d/f", "outer", within=("outer",)), Conflict)
+        await self.apply(self.lease("/d/f", "inner", within=("outer",)))
+        await self.refused(self.lease("/d/f", "sibling", within=("outer",)), ResourceLocked)
+        await self.apply(self.make.put("/d/f", **naming("outer", "inner")))
+        await self.apply(self.lease("/d", "again", within=("outer", "inner")))
+        await self.apply(self.release("/d", "again"))
+        await self.refused(self.make.create("/d/g"), ResourceLocked)
+
+    async def test_who_renews_and_releases_a_lease(self) -> None:
+        await self.apply(self.make.create("/d/f"))
+        await self.refused(self.lease("/d/f", "t", "bob"), PermissionDenied)
+        await self.apply(self.lease("/d/f", "t"))
+        for command in (self.renew, self.release):
+            await self.refused(command("/d/f", "t", user="bob"), LockLost)
+            await self.refused(command("/d/f", "t", level=Level.APPEND), PermissionDenied)
+            await self.refused(command("/d/f", "t", scope="/other"), PermissionDenied)
+            await self.refused(command("/other", "t", scope="/other"), LockLost)
+        await self.apply(self.release("/d/f", "t"))
+        await self.apply(self.lease("/d/f", "demoted", principal=Principal("bob", is_admin=True)))
+        await self.refused(self.renew("/d/f", "demoted", user="bob"), PermissionDenied)
 
     async def test_a_locked_file(self) -> None:
         """Only its user changes it, and only with the token; everybody reads it."""

@@ -205,6 +205,14 @@ def test_sftp(server):
     assert server.client().names("/exchange") == ["order.csv", "prices.csv"]
 
 
+def test_locks(server):
+    server.run(block("locks", "callfs lock /inbox"))
+    server.write("archive.py", block("locks", "lock.files.write"))
+    server.run("python3 archive.py")
+    assert error_codes(server.run(block("locks", "LOCK="))) == ["LOCK_LOST"]
+    assert server.run("callfs cat /archive/job.txt").strip() == "hello"
+
+
 def test_changes(server):
     """The recipe handles an upload that arrives while it is stopped, and the receiver verifies its messages."""
     server.run(f"{{ {block('changes', 'callfs watch')} }} > watched 2>&1 &")

@@ -20,6 +20,8 @@ They use :mod:`callfs.client` and import no server code, so that they start quic
 ``share.py``           ``callfs share``
 ``uploads.py``         ``callfs upload list`` and ``delete``
 ``watch.py``           ``callfs watch``
+``lock.py``            ``callfs lock``
+``child.py``           Runs and stops the command of ``callfs lock``
 ``transfer.py``        ``callfs get`` and ``put``
 ``local_writes.py``    Makes local changes durable
 ``prompts.py``         Reads keys and passwords
@@ -70,6 +72,7 @@ COMMANDS = {
     "access": (f"{_PACKAGE}.grants", "access", "Show who can do what with a path, and why."),
     "share": (f"{_PACKAGE}.share", "share", "Create, list and revoke share links."),
     "watch": (f"{_PACKAGE}.watch", "watch", "Print changes as they happen."),
+    "lock": (f"{_PACKAGE}.lock", "lock", "Run a command while holding the lock on a path."),
     "upload": (f"{_PACKAGE}.uploads", "upload", "List and delete unfinished uploads."),
 }
 """The file commands. Each maps to its module, its attribute name in that module, and its summary in the help."""

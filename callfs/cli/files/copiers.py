@@ -50,12 +50,16 @@ class Uploader:
     A copier from this machine to a server.
 
     :param note: prints a message that does not affect the exit status.
+    :param overwrite: like ``if_match`` and ``if_private``, a condition of :meth:`callfs.client.Client.write`.
     """
 
     source: LocalTree
     target: RemoteTree
     note: Callable[[str], object]
     content_type: str | None = None
+    overwrite: bool = True
+    if_match: str | None = None
+    if_private: str | None = None
 
     def copy(self, item: Item, path: str, progress: Progress, *, intent: str | None, is_new: bool) -> str | None:
         """See :meth:`Copier.copy`."""
@@ -71,7 +75,9 @@ class Uploader:
                 self.target.locate(path),
                 content_type=self.content_type,
                 readers=None if intent == KEEP else intent,
-                if_private=self.target.private_above(path),
+                overwrite=self.overwrite,
+                if_match=self.if_match,
+                if_private=self.if_private or self.target.private_above(path),
                 progress=progress,
             )
         except (ChecksumMismatch, EOFError) as error:

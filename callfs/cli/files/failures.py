@@ -28,6 +28,7 @@ from callfs.client import (
     ContentChanged,
     InsufficientStorage,
     InvalidLogin,
+    LockLost,
     MetadataUnavailable,
     NotFound,
     OutcomeUnknown,
@@ -52,6 +53,7 @@ _STATUSES: tuple[tuple[type[Exception], int], ...] = (
     (PermissionError, 4),
     (Conflict, 5),
     (PreconditionFailed, 5),
+    (LockLost, 5),
     (FileExistsError, 5),
     (ContentChanged, 5),
     (ConnectionFailed, 6),
@@ -112,7 +114,7 @@ def is_fatal(error: Exception) -> bool:
     """Return whether an error would also affect every other entry, so that a command should stop."""
     if is_local_error(error):
         return error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EPIPE)
-    if is_busy(error) or isinstance(error, AmbiguousExclusion):
+    if is_busy(error) or isinstance(error, AmbiguousExclusion | LockLost):
         return True
     if isinstance(error, ApiError) and not error.code and error.status in GATEWAY_STATUSES:
         return True

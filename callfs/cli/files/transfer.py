@@ -3,7 +3,7 @@
 import errno
 import os
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -228,6 +228,9 @@ def _reporter(source: Tree, options: SyncOptions) -> Report | None:
     "-t", "--type", "content_type", help="Content type. By default it is guessed from the file extension."
 )
 @click.option("--private", is_flag=True, help="Make the uploads private, including the files that they replace.")
+@click.option("--no-overwrite", is_flag=True, help="Fail for every file that exists, even if it is identical.")
+@click.option("--if-match", metavar="ETAG", help="Replace one file only if it still has this entity tag.")
+@click.option("--if-private", metavar="DIR", help="Upload files only while this directory above them is private.")
 @_exclude_option
 @exclude_from_option
 @_dry_run_option
@@ -240,6 +243,9 @@ def put(
     target: str | None,
     content_type: str | None,
     private: bool,
+    no_overwrite: bool,
+    if_match: str | None,
+    if_private: str | None,
     excludes: tuple[str, ...],
     exclude_files: tuple[str, ...],
     dry_run: bool,
@@ -269,6 +275,9 @@ def put(
         if private and default_modes:
             raise UsageFailure("--private cannot be combined with --default-modes")
         remote = parse(target)
+        _check_conditions(sources, no_overwrite, if_match, if_private)
+        if if_match is not None and if_match != "*" and '"' not in if_match:
+            if_match = f'"{if_match}"'  # a shell removes the quotes of a pasted tag
         servers = Servers()
         suggest_home_if_denied(failures, servers, remote)
         client = servers.client(remote)
@@ -292,6 +301,7 @@ def put(
             keep_readers=not private,
             may_be_download=not private,
             is_privacy_requested=private,
+            skip_unchanged=not no_overwrite and if_match is None and if_private is None,
             dry_run=dry_run,
             report_root=True,
             excludes=Excludes(excludes),
@@ -303,7 +313,9 @@ def put(
                     sys.stdin.buffer,
                     content_type=content_type,
                     private=private,
-                    if_private=servers.target_tree(remote).private_above(""),
+                    overwrite=not no_overwrite,
+                    if_match=if_match,
+                    if_private=if_private or servers.target_tree(remote).private_above(""),
                     progress=pool.meter.add_bytes,
                 )
                 record_item("changes", action="copy", path=STDIO, type="file", size=None)
@@ -321,7 +333,9 @@ def put(
                 destination = servers.target_tree(
                     RemotePath(remote.server, remote.join(path.name)) if into else remote
                 )
-                uploader = Uploader(tree, destination, pool.note, content_type)
+                uploader = Uploader(
+                    tree, destination, pool.note, content_type, not no_overwrite, if_match, if_private
+                )
                 synchronizer = Synchronizer(uploader, pool, options, _reporter(tree, options))
                 return synchronizer.prepare(root, inherited=PRIVATE if private else None, is_new=is_new)
 
@@ -330,6 +344,21 @@ def put(
             ):
                 with pool.continuing(names[path]):
                     run()
+
+
+def _check_conditions(
+    sources: Sequence[str], no_overwrite: bool, if_match: str | None, if_private: str | None
+) -> None:
+    """Reject the conditions of ``put`` that cannot hold, or that would not cover all that it writes."""
+    if "" in (if_match, if_private):
+        raise UsageFailure("--if-match and --if-private need a value that is not empty")
+    if if_match is not None and no_overwrite:
+        raise UsageFailure("--if-match cannot be combined with --no-overwrite")
+    has_directory = any(source != STDIO and is_directory(Path(source)) for source in sources)
+    if if_match is not None and (len(sources) > 1 or has_directory):
+        raise UsageFailure("--if-match applies to one file; give a single file as SOURCE")
+    if if_private is not None and has_directory:
+        raise UsageFailure("--if-private applies to files; to upload a directory privately, use --private")
 
 
 def check_not_empty(*paths: str) -> None:

@@ -1,5 +1,6 @@
 """A client for asyncio."""
 
+import copy
 import ssl
 from collections.abc import Callable
 from functools import partial
@@ -19,7 +20,8 @@ class AsyncClient(AsyncMethods):
     """
     A :class:`Client` for asyncio, with the same parameters, methods and errors.
 
-    Methods are coroutines, except for ``token`` and for listings such as ``list``, which suit ``async for``.
+    Methods are coroutines, except for ``token``, for ``lock``, which suits ``async with``, and for listings such as
+    ``list``, which suit ``async for``.
     ``await open()`` returns an :class:`AsyncDownload`, and ``await watch()`` an :class:`AsyncWatch`. ``write`` also
     accepts an asynchronous iterable of chunks, or a file with an asynchronous ``read``. Callbacks such as
     ``progress`` run in the calling task, and can be coroutine functions.
@@ -54,6 +56,12 @@ class AsyncClient(AsyncMethods):
         self = cls.__new__(cls)
         self._client, self._threads = client, Threads(max_threads)
         return self
+
+    def _sharing_threads(self, client: Client) -> Self:
+        """Wrap a blocking client so that it runs in the threads of this one."""
+        other = copy.copy(self)
+        other._client = client
+        return other
 
     @property
     def url(self) -> str:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from functools import wraps
 from typing import Any
 
+from callfs.client.aio.locks import AsyncLock
 from callfs.client.aio.streams import Listing
 from callfs.client.client import Client
 
@@ -13,7 +14,7 @@ _WITHOUT_REQUEST = ("token",)
 
 
 class AsyncMethods:
-    """The derived methods. The subclass provides ``_client``, ``_threads`` and ``_call``."""
+    """The derived methods. The subclass provides ``_client``, ``_threads``, ``_sharing_threads`` and ``_call``."""
 
 
 def _derive(name: str, method: Callable[..., Any]) -> Callable[..., Any]:
@@ -33,6 +34,11 @@ def _derive(name: str, method: Callable[..., Any]) -> Callable[..., Any]:
         del named["self"]
         return await self._call(getattr(self._client, name), named)
 
+    def lock(self: Any, *arguments: Any, **options: Any) -> Any:
+        return AsyncLock(self._threads, direct(self, *arguments, **options), self._sharing_threads)
+
+    if name == "lock":
+        return lock
     if name in _WITHOUT_REQUEST:
         return direct
     return listing if signature.return_annotation.startswith("Iterator[") else request

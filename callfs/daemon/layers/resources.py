@@ -53,6 +53,7 @@ from callfs.web.rest.files.search import SearchResource
 from callfs.web.rest.files.shards import ShardResource
 from callfs.web.rest.grants import GrantResource
 from callfs.web.rest.history import HistoryResource
+from callfs.web.rest.locks import LeaseResource
 from callfs.web.rest.openapi import OpenAPIResource
 from callfs.web.rest.policy import PolicyResource
 from callfs.web.rest.recall import RecallResource
@@ -128,6 +129,7 @@ def client_resources(
         KeyResource(filesystem, keys.signing),
         TokenResource(filesystem, keys.signing, CLOCK.for_credentials, url),
         ChangeResource(filesystem, auth.credentials.reauthenticate, jobs.epoch_start.is_recorded),
+        LeaseResource(filesystem, auth.credentials.reauthenticate),
         *auth.sign_in.resources,
         WebhookResource(filesystem),
         SyncResource(filesystem),

@@ -164,7 +164,7 @@ class TreeCopier:
         self._top = top
         self._destination = destination
         self._conditions = conditions
-        self._tokens = Preconditions(lock_tokens=conditions.lock_tokens)
+        self._tokens = conditions.only_locks()
         self._options = options
         self._is_staged = False
         self._directories: dict[str, _Directory] = {}

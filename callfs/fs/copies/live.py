@@ -19,7 +19,7 @@ from callfs.fs.write.spec import WriteSpec
 from callfs.metadata.commands import AttributeChanges, Written
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.decisions.tree.properties import property_names
-from callfs.model import Inode, Preconditions, Principal
+from callfs.model import Inode, Principal
 from callfs.permissions import as_waypoint, may_read_entry
 from callfs.sharing import Intent, is_private
 
@@ -82,7 +82,7 @@ async def copy(
     """
     check_preconditions(source.inode, request.of_source)
     await source.check(principal)
-    tokens = Preconditions(lock_tokens=request.of_source.lock_tokens)
+    tokens = request.of_source.only_locks()
     conditions = replace(tokens, inside=request.of_destination.inside)
     copier = TreeCopier(source.context, principal, source, request.destination, conditions, options)
     # Only a staged copy can be checked against a condition on the source before it is published.
@@ -117,7 +117,7 @@ async def _overwrite(
         options.progress.add_private(path, written.was_closed)
     # A write keeps the properties that the source lacks.
     if stale := set(property_names(written.inode.headers or {})) - set(source.inode.headers or {}):
-        unchanged = Preconditions(if_match=(written.inode.etag or "",), lock_tokens=request.of_source.lock_tokens)
+        unchanged = replace(request.of_source.only_locks(), if_match=(written.inode.etag or "",))
         with suppress(PreconditionFailed, FileNotFound):  # the file has been replaced again
             changes = AttributeChanges(headers=dict.fromkeys(stale, ""))
             await namespace.set_attributes(source.context, principal, path, changes, unchanged)

@@ -50,6 +50,7 @@ class Settings:
     :param in_place: whether directories are copied as a client would copy them, entry by entry as it sees them.
     :param stops: whether the first entry that cannot be copied ends the copy.
     :param jobs: see :class:`callfs.fs.copies.copy_tree.CopyOptions`.
+    :param leases: the tokens of the leases on which every change depends.
     """
 
     readers: Intent | None
@@ -57,6 +58,7 @@ class Settings:
     in_place: bool
     stops: bool
     jobs: int | None
+    leases: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -119,8 +121,8 @@ class Selection:
 
     async def _copy(self, entry: Selected, progress: Progress) -> None:
         context, principal, path = self.context, await self.context.users.current(self.principal), entry.destination
-        source, inside = await stat(context, principal, entry.source), Preconditions(inside=self.directory_id)
-        settings = self.settings
+        source, settings = await stat(context, principal, entry.source), self.settings
+        inside = Preconditions(inside=self.directory_id, leases=settings.leases)
         readers = CopyReaders.of(source.path, settings.readers, settings.share)
         original = live.LiveEntry(context, source, readers, enters_waypoints=settings.in_place)
         await original.check(principal)
@@ -135,7 +137,7 @@ class Selection:
         # In place, the entries that follow an error would stay.
         jobs = settings.jobs or (1 if in_place and settings.stops else None)
         options = CopyOptions(skips=not settings.stops, jobs=jobs, progress=progress, save=self.save)
-        request = Replacement(source, path, replaced, of_destination=inside)
+        request = Replacement(source, path, replaced, of_source=inside.only_locks(), of_destination=inside)
         await live.copy(original, principal, request, options, in_place=in_place)
 
 

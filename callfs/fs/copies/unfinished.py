@@ -105,7 +105,8 @@ class UnfinishedCopies:
                 # The directory has another path if one of its ancestors was moved.
                 inode = await context.metadata.get_by_id(inode_id)
                 is_left = inode and has_temporary_name(inode.path) and not paths.is_hidden(inode.path)
-                tokens = Preconditions(lock_tokens=preconditions.lock_tokens)
+                # A lost lease must not prevent the cleanup.
+                tokens = Preconditions(lock_tokens=(*preconditions.lock_tokens, *preconditions.leases))
                 for path in {directory.path, inode.path if inode and is_left else directory.path}:
                     with suppress(FileNotFound):
                         await namespace.remove(context, principal, path, True, False, tokens, is_scratch=True)

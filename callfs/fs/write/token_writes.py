@@ -10,7 +10,7 @@ from callfs.tokens import TokenLimits
 _ANY = ("*",)
 
 _PERMITTED_OPTIONS = ("create_only", "size", "digests", "stores_checksums", "content_type", "mtime", "content_id")
-_PERMITTED_CONDITIONS = ("if_match", "if_none_match", "inside")
+_PERMITTED_CONDITIONS = ("if_match", "if_none_match", "inside", "leases")
 _FIXED_FIELDS = {
     name: default
     for name, default in (asdict(WriteSpec()) | asdict(NO_PRECONDITIONS)).items()

@@ -39,8 +39,10 @@ from callfs.metadata.commands import (
     RecordLinkPrivacy,
     RefreshLock,
     RegisterInstance,
+    ReleaseLease,
     Relocate,
     Remove,
+    RenewLease,
     RepairInline,
     Restore,
     RevokeLink,
@@ -82,23 +84,28 @@ from callfs.metadata.decisions.placement.relocate import relocate
 from callfs.metadata.decisions.records import write_records
 from callfs.metadata.decisions.tree.changes import with_beginning
 from callfs.metadata.decisions.tree.charges import charge_files
+from callfs.metadata.decisions.tree.leases import decide_fenced, release_lease, renew_lease
 from callfs.metadata.decisions.tree.purge import take_apart
 from callfs.metadata.decisions.tree.unfinished_copies import note_copy
 from callfs.metadata.decisions.tree.write_locks import lock_path, refresh_lock, unlock_path
 from callfs.metadata.history.expiry import EXPIRING, NOT_STARTED
 from callfs.metadata.history.items import index_item, retained_of, unindex_item
 from callfs.metadata.system_attributes import EXPIRY, RETAINED
+from callfs.model import NO_PRECONDITIONS
 
 
 def _indexing(decide: Callable[[Any, Facts], Decision]) -> Callable[[Any, Facts], Decision]:
     """
     Wrap a decision function, so that the inodes that it adds or removes enter or leave the indexes.
 
-    The feed's entries also get the command's ``began_at`` here.
+    The feed's entries also get the command's ``began_at`` here, and the leases that it names are checked.
     """
 
     def decide_and_index(command: Any, facts: Facts) -> Decision:
-        decision = decide(command, facts)
+        if getattr(command, "preconditions", NO_PRECONDITIONS).leases:
+            decision = decide_fenced(decide, command, facts)
+        else:
+            decision = decide(command, facts)
         if command.began_at is not None:
             decision = Decision(decision.result, with_beginning(decision.effects, command.began_at))
         effects: list[Effect] = []
@@ -142,6 +149,8 @@ _UNINDEXED: _Decisions = {
     LockPath: lock_path,
     RefreshLock: refresh_lock,
     UnlockPath: unlock_path,
+    RenewLease: renew_lease,
+    ReleaseLease: release_lease,
     NoteCopy: note_copy,
     IssueLink: issue_link,
     ClaimLink: claim_link,

@@ -6,6 +6,7 @@ The REST API, with one resource class for each group of routes. Each module also
 - ``changes``, ``webhooks``: ``/v1/changes`` and ``/v1/webhooks``
 - ``webhook_messages``: the messages of webhooks, for the OpenAPI description
 - ``history``: ``/v1/history``, ``/v1/rollback`` and ``/v1/timeline``
+- ``locks``: ``/v1/locks``
 - ``erase``: ``/v1/erase``
 - ``policy``: ``/v1/policy`` and ``/v1/policies``
 - ``recall``: ``/v1/recall``

@@ -121,7 +121,7 @@ class ChangeResource:
         deletion comes first. A rescan usually means that a directory entered your view, that its permissions
         changed, or that an ancestor was moved or deleted. Its path may no longer be readable.
         """
-        seconds = _parse_wait(request.parameters.get(_WAIT.name, "0"))
+        seconds = parse_wait(request.parameters.get(_WAIT.name, "0"))
         if not _RESCAN.of(request):
             given = _CURSOR.of(request)
             return await self._page(request, None if given is None else Cursor.parse(given), seconds, "")
@@ -187,7 +187,8 @@ class ChangeResource:
         return FeedPage([change], cursor, False)
 
 
-def _parse_wait(given: str) -> float:
+def parse_wait(given: str) -> float:
+    """Parse the parameter ``wait`` of a long poll, or raise :class:`BadRequest`."""
     if _SECONDS.fullmatch(given) is None or float(given) > MAX_WAIT_SECONDS:
         raise BadRequest(f"wait must be a number of seconds from 0 to {MAX_WAIT_SECONDS}")
     return float(given)

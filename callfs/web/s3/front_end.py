@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from callfs.errors import CallFSError, PermissionDenied
 from callfs.publishing import VISITOR
+from callfs.web import write_options
 from callfs.web.cors import Vocabulary
 from callfs.web.messages import Response
 from callfs.web.query import MUTATING_METHODS, query_parameters
@@ -143,6 +144,8 @@ class S3FrontEnd(FrontEnd):
             if address.bucket and operation.name != "CreateBucket":
                 await services.filesystem.buckets.find(VISITOR, keys.bucket_path(address.bucket))
             raise PermissionDenied("this request needs a signature")
+        if head.method in MUTATING_METHODS:
+            write_options.refuse_leases(headers)
         if query and head.method in ("PUT", "POST"):
             headers = with_copied_headers(headers, query, "X-Amz-Credential" in query_parameters(head.query))
         caller = Caller(principal, payload, headers, query, authenticate_form)

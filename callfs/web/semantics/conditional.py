@@ -19,17 +19,21 @@ from msgspec.structs import replace
 
 from callfs import paths
 from callfs.errors import BadRequest, PreconditionFailed
+from callfs.metadata.decisions.tree.lock_records import TOKEN_PREFIX
 from callfs.metadata.storage.stored import written_at
 from callfs.model import NO_PRECONDITIONS, Inode, Preconditions
 from callfs.web.semantics.dates import parse_http_date, whole_seconds
 from callfs.web.semantics.representation import modified_at as last_modified
 
 ANY = ("*",)
+MAX_LEASES = 16
+"""The number of locks that one request can name."""
 _BEFORE_ANY_MTIME = -(1 << 62)
 
 _ENTITY_TAG = re.compile(r'(?:W/)?"[\x21\x23-\x7e\x80-\U0010ffff]*"')
 _CONDITIONS = frozenset(("if-match", "if-none-match", "if-modified-since", "if-unmodified-since"))
 _LOCK_TOKEN = re.compile(r"\burn:uuid:[0-9a-f-]{36}\b")
+_LEASE_ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _IF_WITH_ONE_TAG = re.compile(r'\s*\((?:\s*<[^>]*>)*\s*\[("[^"]*")\](?:\s*<[^>]*>)*\s*\)\s*')
 _BARE_TAG = re.compile(r"[ \t]*([!#-)+\--~]+)[ \t]*")
 _SEPARATOR = re.compile(r"[ \t]*,[ \t,]*")
@@ -76,7 +80,7 @@ def write_preconditions(headers: Mapping[str, str], is_if_evaluated: bool = Fals
     :raises BadRequest: ``If-None-Match`` is malformed, or ``If`` has entity tags that cannot be evaluated. Ignoring
         either would let the request overwrite a file.
     """
-    if _CONDITIONS.isdisjoint(headers) and "if" not in headers:
+    if _CONDITIONS.isdisjoint(headers) and "if" not in headers and "x-callfs-lock" not in headers:
         return NO_PRECONDITIONS
     if_match = headers.get("if-match")
     if not is_if_evaluated and "[" in headers.get("if", ""):
@@ -93,6 +97,7 @@ def write_preconditions(headers: Mapping[str, str], is_if_evaluated: bool = Fals
             raise BadRequest('If-None-Match must be * or a list of entity tags in double quotes, such as "abc"')
     return Preconditions(
         lock_tokens=lock_tokens(headers),
+        leases=leases(headers),
         if_match=None if if_match is None else entity_tags(if_match) or (if_match,),
         if_none_match=None if excluded_tags is None else tuple(_strip_weak_prefix(tag) for tag in excluded_tags),
         # RFC 9110, section 13.1.4: ignore this header if If-Match is present or the date is invalid.
@@ -145,6 +150,28 @@ def with_quoted_tags(headers: Mapping[str, str]) -> Mapping[str, str]:
 def lock_tokens(headers: Mapping[str, str]) -> tuple[str, ...]:
     """Return the lock tokens submitted in the ``If`` header (RFC 4918, section 10.4)."""
     return tuple(_LOCK_TOKEN.findall(headers["if"])) if "if" in headers else ()
+
+
+def leases(headers: Mapping[str, str]) -> tuple[str, ...]:
+    """
+    Return the tokens of the locks in ``X-CallFS-Lock``.
+
+    :raises BadRequest: the header is malformed. An empty one usually comes from an unset shell variable.
+    """
+    if "x-callfs-lock" not in headers:
+        return ()
+    ids = headers["x-callfs-lock"].split(",")
+    if len(ids) > MAX_LEASES:
+        raise BadRequest(f"X-CallFS-Lock can name at most {MAX_LEASES} locks")
+    return tuple(dict.fromkeys(lease_token(each, "each item of X-CallFS-Lock") for each in ids))
+
+
+def lease_token(text: str, field: str) -> str:
+    """Return the token for the ID of a lock, or raise :class:`BadRequest`."""
+    lock_id = text.strip(" \t").lower()
+    if _LEASE_ID.fullmatch(lock_id) is None:
+        raise BadRequest(f"{field} must be the ID of a lock, which is a UUID")
+    return TOKEN_PREFIX + lock_id
 
 
 def is_conditional(headers: Mapping[str, str]) -> bool:

@@ -42,7 +42,12 @@ _RULES: Mapping[str, Mapping[str, Rule]] = {
 
 # Content-Range has no effect: the routes refuse it, or only compare it with Upload-Offset.
 OPTIONS = (
-    write_options.TYPE + write_options.CHECKS + write_options.ETAGS + write_options.MTIME + write_options.RANGE
+    write_options.TYPE
+    + write_options.CHECKS
+    + write_options.ETAGS
+    + write_options.MTIME
+    + write_options.RANGE
+    + write_options.LEASES
 )
 _REFUSED_HEADERS = {"upload-concat", *(each.name.lower() for each in write_options.ALL if each not in OPTIONS)}
 _REFUSED_PREFIXES = tuple(name for name in _REFUSED_HEADERS if name.endswith("-"))

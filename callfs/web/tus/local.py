@@ -360,7 +360,7 @@ def _wrong_content_type() -> UnsupportedMediaType:
 def _preconditions(given: Preconditions, metadata: dict[str, str]) -> Preconditions:
     """Return the request's preconditions. With none, and without ``overwrite``, the file must not exist yet."""
     overwrite = parse_boolean("overwrite in Upload-Metadata", metadata.get("overwrite"))
-    if overwrite or given != Preconditions(lock_tokens=given.lock_tokens, inside=given.inside):
+    if overwrite or given != replace(given.only_locks(), inside=given.inside):
         return given
     return replace(given, if_none_match=conditional.ANY)
 

@@ -55,6 +55,7 @@ class LockResource:
     @route(router, PATTERN, methods=("LOCK",))
     async def lock(self, request: Request) -> Response:
         """Lock a resource, creating an empty file if it does not exist. Without a body, refresh a lock."""
+        write_options.refuse_leases(request.headers)
         body = await request.body.read(MAX_XML_BYTES)
         inode = await self._resolver.find(request)
         session = self._filesystem.drive_session(request.principal)

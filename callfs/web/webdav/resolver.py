@@ -132,7 +132,7 @@ class RequestResolver:
             write_options.refuse_readable(request.headers)
         header = request.header("if")
         if header is None:
-            return Conditions(target)
+            return Conditions(target, given.only_locks())
         lists = if_header.parse(header)
         urls = {each.resource for each in lists if each.resource}
         resources = {url: await self._resource_at(request, url) for url in urls}
@@ -140,7 +140,7 @@ class RequestResolver:
         states = {url: await self._state(request, *resource) for url, resource in resources.items()}
         if not if_header.holds(lists, states):
             raise PreconditionFailed("the precondition in the If header failed")
-        destination, others = Preconditions(lock_tokens=given.lock_tokens), {}
+        destination, others = given.only_locks(), {}
         for url in {each.resource for each in lists if any(condition.etag for condition in each.conditions)}:
             path, found = resources[url]
             if _key(path, found) == _key(request.path, inode):

@@ -28,7 +28,7 @@ from callfs.fs.types import MoveRequest, Replacement
 from callfs.fs.write.spec import WriteSpec
 from callfs.metadata.commands import AttributeChanges, Written
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
-from callfs.model import Inode, Preconditions
+from callfs.model import Inode
 from callfs.web import write_options
 from callfs.web.bodies import has_empty_body
 from callfs.web.messages import Request, Response
@@ -166,7 +166,7 @@ class WebdavResource:
         inode = written.inode
         if inode.is_directory and spec.mtime is not None:
             session = self._filesystem.session(request.principal)
-            tokens = Preconditions(lock_tokens=conditions.target.lock_tokens)
+            tokens = conditions.target.only_locks()
             try:
                 inode = await session.set_attributes(inode.path, AttributeChanges(mtime=spec.mtime), tokens)
             except PermissionDenied as error:

@@ -204,6 +204,21 @@ class RaceTests(PostgresBinding, TestCase):
         await write
         await unlock
 
+    async def test_a_successor_waits_for_a_fenced_write(self) -> None:
+        """The write is on another path, and must still not commit after the next holder has its lock."""
+        await self.new_stores(STEPS[1])
+        await self.create("/inbox/f", "/films/old")
+        lease = {"principal": Principal("alice"), "path": "/inbox/f", "exclusive": True, "deep": True, "owner": ""}
+        await self.other.apply(LockPath(**lease, at=self.make.tick(), token="t", ends_at=2**61, within=()))
+        write = self.holding.apply(self.make.create("/films/f", preconditions=Preconditions(leases=("t",))))
+        assert await deferToThread(self.held.reached.wait, SECONDS)
+        successor = self.other.apply(LockPath(**lease, at=2**61, token="u", ends_at=2**62, within=()))
+        await self.ended_or_waits(successor)
+        assert not successor.called
+        self.held.let_go.set()
+        await write
+        await successor
+
     async def test_two_moves_towards_each_other(self) -> None:
         """One folder comes into the other, and never each into the other, where no path would lead."""
         for step in STEPS:

@@ -22,7 +22,7 @@ from callfs.metadata.raft.codec import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "86ea656e300cdec04494e4c8a76c4f9c3d48528526e620873a98aa538413cd40"
+WIRE_FORMAT = "8b4329efd1bc07ede16873e62ea1d5db6092c002afd3b9e76d75ae93a3ecc379"
 """
 Of all kinds and their fields. A change needs a new format, and perhaps a conversion in
 ``callfs/migrations/raft/commands.py``; see "Change the format" in ``docs/extending.rst``. Then update this digest.

@@ -29,6 +29,7 @@ from callfs.metadata.decisions.placement.index import reindex
 from callfs.metadata.decisions.tree import changes
 from callfs.metadata.decisions.tree.deliveries import continues_delivery
 from callfs.metadata.decisions.tree.foreign_entries import ForeignEntries
+from callfs.metadata.decisions.tree.leases import held_leases
 from callfs.metadata.decisions.tree.lookup import (
     PathLookup,
     already_exists_error,
@@ -69,6 +70,7 @@ _Write = CreateFile | PutFile | PlannedWrite
 
 def check_planned_write(write: PlannedWrite, facts: Facts) -> PathLookup:
     """Make every check of the decision that depends on neither the content nor its size."""
+    held_leases(facts, write.principal, write.preconditions.leases, write.at)
     lookup, principal = _check_destination(write, write.create_only, facts), write.principal
     versioning, headers = versioning_of(lookup.chain), write.headers or {}
     if (lock := lock_in(headers)) is not NO_LOCK:

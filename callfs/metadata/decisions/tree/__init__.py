@@ -9,6 +9,7 @@ The rules that all changes to the directory tree share, and the decisions for it
 - ``publishing``: who may make something public
 - ``changes``: the feed entries for a change
 - ``foreign_entries``: the counts that show whether a whole tree has one owner
+- ``leases``: the locks of the REST API, on which other changes can depend
 - ``write_locks``, ``lock_records``, ``properties``: WebDAV locks, their storage, and properties
 - ``replaced``: when the blobs of replaced content may be deleted
 - ``purge``: deletes the contents of removed trees

@@ -1,5 +1,5 @@
 """
-The storage of WebDAV locks.
+The storage of write locks.
 
 Each lock is stored twice, by path and by user. A locked inode also has the system attribute ``:locked``, so that a
 write reads records only if an inode on its path is locked. Expired locks stay until the janitor deletes them.
@@ -22,6 +22,9 @@ LOCKS_BY_PATH = RecordKind("lock", WriteLock)
 _LOCKS_BY_USER = RecordKind("locks-of", WriteLock)
 """Named ``<user>\\x01<token>``. Each value is identical to that in :data:`LOCKS_BY_PATH`."""
 
+TOKEN_PREFIX = "urn:uuid:"  # noqa: S105 (not a secret)
+"""The REST API omits this start of every token."""
+
 StoredLock = Stored[WriteLock]
 
 
@@ -42,6 +45,17 @@ def name_prefixes(chain: Sequence[Inode], at: int, below: bool) -> list[str]:
     return prefixes
 
 
+def prefixes_around(path: str, below: bool) -> list[str]:
+    """Like :func:`name_prefixes`, but whatever the flags, which an expired lease or one without an entry lacks."""
+    prefixes = [key_part(each) + SEPARATOR for each in (*paths.ancestors(path), path)]
+    return [*prefixes, truncated(paths.subtree_start(path))] if below else prefixes
+
+
+def leases_around(facts: Facts, path: str, below: bool) -> list[StoredLock]:
+    """Return the leases that :func:`prefixes_around` selects, including expired ones."""
+    return [lock for lock in _scan(facts, prefixes_around(path, below)) if lock.value.is_lease]
+
+
 def active_locks(facts: Facts, chain: Sequence[Inode], at: int, below: bool = False) -> list[StoredLock]:
     """Return the unexpired locks that :func:`name_prefixes` selects."""
     return [lock for lock in _scan(facts, name_prefixes(chain, at, below)) if lock.value.ends_at > at]
@@ -56,6 +70,11 @@ def locks_within(facts: Facts, inode: Inode) -> list[StoredLock]:
 def locks_of_user(facts: Facts, user: str) -> list[StoredLock]:
     """Return a user's locks, including expired ones."""
     return _LOCKS_BY_USER.scan(facts, key_part(user) + SEPARATOR)
+
+
+def lock_of_user(facts: Facts, user: str, token: str) -> StoredLock | None:
+    """Return a user's lock with this token, even if it has expired."""
+    return _LOCKS_BY_USER.get(facts, key_part(user) + SEPARATOR + token)
 
 
 async def read_locks_of_user(store: IMetadataStore, user: str) -> list[StoredLock]:
@@ -87,6 +106,11 @@ def delete(locks: Iterable[StoredLock]) -> Iterator[SetRecord]:
     for stored in locks:
         for effect in create(stored.value):
             yield SetRecord(effect.key, stored.data, None)
+
+
+def also_flagged(inode: Inode, lock: WriteLock) -> Inode:
+    """Return the inode with the ``:locked`` attribute for one more lock."""
+    return inode if int((inode.headers or {}).get(LOCKED, 0)) >= lock.ends_at else flagged(inode, (lock,))
 
 
 def flagged(inode: Inode, locks: Iterable[WriteLock]) -> Inode:

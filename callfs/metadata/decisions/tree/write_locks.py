@@ -1,8 +1,8 @@
 """
-Decisions for WebDAV locks, and their enforcement.
+Decisions for write locks, and their enforcement.
 
 A lock ends when it expires, judged by the timestamp of the command being decided, or when its inode or an ancestor
-is moved or removed.
+is moved or removed. :mod:`callfs.metadata.decisions.tree.leases` has the exceptions for the locks of the REST API.
 """
 
 from collections.abc import Iterable, Sequence
@@ -17,6 +17,7 @@ from callfs.metadata.decisions.effects import ChangeInode, Decision, Effect
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.tree import lock_records
 from callfs.metadata.decisions.tree.deliveries import MAX_EMPTY_TIME, continues_delivery
+from callfs.metadata.decisions.tree.leases import held_leases
 from callfs.metadata.decisions.tree.lock_records import StoredLock, active_locks
 from callfs.metadata.decisions.tree.lookup import check_may_write, existing_entry
 from callfs.model import Inode, Level, Preconditions, Principal
@@ -31,14 +32,20 @@ _HEADERS = attrgetter("headers")
 
 def lock_path(command: LockPath, facts: Facts) -> Decision:
     """Decide :class:`LockPath`. The user's expired locks are deleted, so that they cannot accumulate."""
+    within = command.within or ()
+    held_leases(facts, command.principal, within, command.at)
     new, chain = requested_lock(command, facts)
     nearby = [stored.value for stored in active_locks(facts, chain, command.at, below=new.deep)]
-    for lock in nearby:
-        if overlap(new, lock) and (lock.exclusive or new.exclusive):
+    leases = [each for each in lock_records.leases_around(facts, new.path, new.deep) if overlap(new, each.value)]
+    for lock in (*nearby, *(stored.value for stored in leases if stored.value.ends_at > command.at)):
+        if overlap(new, lock) and (lock.exclusive or new.exclusive) and lock.token not in within:
             raise locked_error(lock, command.path, command.at)
     own = lock_records.locks_of_user(facts, new.user)
+    if new.is_lease and any(stored.value.token == new.token for stored in own):
+        raise Conflict("a lock with this ID exists; choose a new random ID for every request")
     check_limits([new, *(stored.value for stored in own if stored.value.ends_at > command.at)])
-    expired = lock_records.delete(stored for stored in own if stored.value.ends_at <= command.at)
+    succeeded = [stored for stored in leases if stored.value.user != new.user]
+    expired = lock_records.delete(stored for stored in (*own, *succeeded) if stored.value.ends_at <= command.at)
     flag = _flag(chain, new.path, [*nearby, new])
     return Decision(Locked(new, flag.inode), (*expired, *lock_records.create(new), flag))
 
@@ -63,6 +70,7 @@ def requested_lock(command: LockPath, facts: Facts) -> tuple[WriteLock, Sequence
         owner=command.owner,
         delivered_by=delivered_by,
         key_id=command.principal.key_id,
+        is_lease=command.within is not msgspec.UNSET,
     )
     return new, access.chain
 
@@ -165,9 +173,8 @@ def check_locks(
         for lock in locks
         if covers(lock, path) or (renames and (lock.path == parent_path or paths.is_within(lock.path, path)))
     ]
-    held = {
-        lock.path for lock in relevant if lock.token in preconditions.lock_tokens and lock.user == principal.user
-    }
+    tokens = (*preconditions.lock_tokens, *preconditions.leases)
+    held = {lock.path for lock in relevant if lock.token in tokens and lock.user == principal.user}
     for lock in relevant:
         if lock.path not in held:
             raise locked_error(lock, path, at)

@@ -130,8 +130,10 @@ class CopyResource:
         versioned bucket. Private content always makes a replaced file private. The copy fails if its key or session
         ends. If its node stops, its state becomes interrupted: check current, and copy the rest again.
         """
+        spec = write_options.BACKGROUND_COPY.parse(request.headers)
         settings = Settings(
-            readers=write_options.BACKGROUND_COPY.parse(request.headers).readers,
+            readers=spec.readers,
+            leases=spec.preconditions.leases,
             share=body.share,
             in_place=body.in_place,
             stops=body.stop_on_error,

@@ -1,0 +1,84 @@
+"""The locks of the REST API with tokens, across restarts, and in a cluster with workers."""
+
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, suppress
+
+import pytest
+
+from callfs.client import AuthenticationFailed, Client, FileNotFound, ResourceLocked
+from tests.support.raftcluster import running_raft_cluster
+from tests.support.s3_api import KEY_SECRET
+
+
+def test_a_token_names_a_lock(start_daemon):
+    daemon = start_daemon({"auth": {"key_secret": KEY_SECRET}})
+    with Client(daemon.origin, daemon.keys["alice"]) as files, closing(daemon.client(None)) as encoder:
+        files.mkdir("/media")
+        with Client(daemon.origin, files.create_key(signing=True, path="/media").key) as signer:
+            prefix = f"/t/{signer.token('/media/', ['create', 'delete'], max_size=9).token}"
+        with files.lock("/media") as lock:
+            headers = {"X-CallFS-Lock": lock.id}
+            assert encoder.request("PUT", f"{prefix}/v1/files/media/a", b"a").status == 423
+            assert encoder.request("PUT", f"{prefix}/v1/files/media/a", b"a", headers).status == 201
+            assert encoder.request("DELETE", f"{prefix}/v1/locks/media?id={lock.id}").status == 403
+        for method, name in (("PUT", "b"), ("DELETE", "a")):
+            answer = encoder.request(method, f"{prefix}/v1/files/media/{name}", b"", headers)
+            assert answer.json()["code"] == "LOCK_LOST"
+
+
+def test_a_holder_and_a_waiter_outlast_a_restart(start_daemon):
+    daemon = start_daemon()
+    with Client(daemon.origin, daemon.keys["alice"]) as files, ThreadPoolExecutor() as threads:
+
+        def wait():
+            with files.lock("/job", wait_seconds=60):
+                return files.read("/job")
+
+        with files.lock("/job", create=True, ttl_seconds=120) as lock:
+            waiter = threads.submit(wait)
+            with pytest.raises(ResourceLocked), files.lock("/job", wait_seconds=0.3):
+                pass
+            assert daemon.terminate() == 0
+            daemon.start()
+            lock.files.write("/job", b"done")
+        assert waiter.result(60) == b"done"
+
+
+def test_a_waiter_whose_key_is_revoked_gets_nothing(start_daemon):
+    daemon = start_daemon()
+    with Client(daemon.origin, daemon.keys["alice"]) as files, ThreadPoolExecutor() as threads:
+        key = files.create_key()
+
+        def wait():
+            with Client(daemon.origin, key.key) as worker, worker.lock("/job"):
+                pytest.fail("a revoked key has got the lock")
+
+        with files.lock("/job", create=True):
+            waiter = threads.submit(wait)
+            with pytest.raises(ResourceLocked), files.lock("/job", wait_seconds=0.5):
+                pass
+            files.revoke_key(key.id)
+        assert isinstance(waiter.exception(20), AuthenticationFailed)
+
+
+@pytest.mark.slow
+def test_workers_on_all_nodes_do_each_job_once(tmp_path):
+    names, done = [f"{number:02}" for number in range(12)], []
+
+    def work(files):
+        for name in names:
+            with suppress(FileNotFound), files.lock(f"/inbox/{name}") as lock:
+                done.append(name)
+                lock.files.write(f"/scratch/{lock.id}/film", files.read(lock.path))
+                lock.files.move(f"/scratch/{lock.id}", f"/films/{name}")
+                lock.files.remove(lock.path)
+
+    with ExitStack() as stack:
+        cluster = stack.enter_context(running_raft_cluster(tmp_path, settings={"server": {"workers": 2}}))
+        clients = [stack.enter_context(Client(node.origin, node.keys["alice"])) for node in cluster.nodes]
+        for name in names:
+            clients[0].write(f"/inbox/{name}", name.encode())
+        with ThreadPoolExecutor() as threads:
+            list(threads.map(work, clients))
+        assert done == names
+        assert [entry.name for entry in clients[0].list("/films")] == names
