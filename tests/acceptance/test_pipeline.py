@@ -43,10 +43,10 @@ def admin(cluster):
 
 
 @pytest.fixture
-def key(cluster):
+def key(cluster, tmp_path):
     """The services' key, after the guide's preparation."""
     node = cluster.nodes[0]
-    environment = os.environ | {"BASE": node.origin, "KEY": node.keys["carol"]}
+    environment = os.environ | {"BASE": node.origin, "KEY": node.keys["carol"], "XDG_CONFIG_HOME": str(tmp_path)}
     environment["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{environment['PATH']}"
     script = block("pipeline", "callfs user add") + "echo $CALLFS_CLIENT_KEY"
     done = subprocess.run(["bash", "-ec", script], env=environment, capture_output=True, text=True, check=False)
@@ -93,7 +93,6 @@ def test_each_film_is_published_once_although_workers_die_and_pause(cluster, adm
     for name in FILMS:  # each has been published before
         admin.write(f"/media/films/{name}/old.ts", b"old")
         admin.write(f"/media/films/{name}/index.m3u8", b"old.ts\n#EXT-X-ENDLIST\n")
-        admin.chown(f"/media/films/{name}", "encoder")
     cursor, played = admin.changes("/media").cursor, Counter()
 
     def play(ending):
@@ -135,7 +134,7 @@ def test_each_film_is_published_once_although_workers_die_and_pause(cluster, adm
 def test_live_streams_need_constant_space(cluster, admin, key, tmp_path):
     """Half of the encoders delete their old segments, and the others leave that to the expiry."""
     seconds, period = sized((40, 10), (600, 60))
-    admin.set_policy("/media/live", expire_after=period)
+    admin.set_expire_after("/media/live", period)
     clip = tmp_path / "clip.ts"
     source = "testsrc2=duration=10:rate=10:size=640x360"
     subprocess.run(ffmpeg("-f", "lavfi", "-i", source, "-c:v", "mpeg4", "-g", "10", "-q:v", "2", clip), check=True)
