@@ -16,7 +16,7 @@ from itertools import accumulate, batched
 from twisted.logger import Logger
 
 from callfs import paths
-from callfs.errors import CallFSError, Conflict, CursorExpired
+from callfs.errors import CallFSError, Conflict, CursorExpired, MetadataUnavailable, OutcomeUnknown
 from callfs.fs.buckets.service import Buckets
 from callfs.fs.expiry import ExpiryPolicies, chains_of
 from callfs.fs.feed_entries import BATCH_ENTRIES, Cursor, cursor_of, latest_cursor, read_after
@@ -32,6 +32,7 @@ from callfs.metadata.records import DropRecords, RecordKind, key_range
 from callfs.metadata.storage.walks import Walk, restart
 from callfs.model import Inode
 from callfs.runtime.deferreds import returns_deferred
+from callfs.runtime.failure_log import log_failed
 from callfs.runtime.in_flight import map_in_order
 from callfs.runtime.periodic_job import HandledByAnotherNode, PeriodicService
 from callfs.storage.context import StorageContext, microseconds
@@ -361,6 +362,11 @@ class ExpiringFilesJob(PeriodicService):
             return await expirations.expire(entry.path, None, fingerprint(entry), reached_at)
         except Conflict:  # such as a directory that guards S3 versions
             return Outcome.SKIPPED
+        except MetadataUnavailable, OutcomeUnknown:
+            raise
+        except CallFSError as error:
+            log_failed(_log, "{path} could not expire", error, event="expiry_failed", path=entry.path)
+            return Outcome.REFUSED
 
 
 def _affects_tree(change: Change) -> bool:

@@ -254,3 +254,26 @@ def test_webhooks(blank, start_daemon):
         submit(blank, "Delete")
         expect(blank.get_by_text("No webhooks.")).to_be_visible()
         assert not admin.webhooks()
+
+
+def test_expiry(blank, start_daemon):
+    node = start_daemon()
+    for name in ("a", "b"):
+        node.client().stored(f"/scratch/sub/{name}")
+    sign_in(blank, node.origin, node.keys["carol"], "admin/policies/scratch")
+    with Client(node.origin, node.keys["carol"]) as admin:
+        expect(row(blank, "Delete files after")).to_contain_text("NeverDefault")
+        button(blank, "Edit expiry").click()
+        dialog(blank).get_by_label("Delete files after").fill("10 min")
+        button(dialog(blank), "Save").click()
+        expect(dialog(blank)).to_contain_text("2 existing files will be deleted in 10 min")
+        assert admin.policy("/scratch").expire_after == 0
+        button(blank, "Apply").click()
+        expect(row(blank, "Delete files after")).to_contain_text("This folder (carol, ")
+        assert admin.policy("/scratch").expire_after == 600
+        assert_accessible_at_both_widths(blank)
+
+        button(blank, "Edit expiry").click()
+        dialog(blank).get_by_label("Delete files after").fill("")
+        submit(blank, "Save")
+        expect(row(blank, "Delete files after")).to_contain_text("NeverDefault")

@@ -5,9 +5,10 @@ import secrets
 import pytest
 from msgspec.structs import replace
 
-from callfs.errors import BadRequest, FileNotFound, PermissionDenied
+from callfs.errors import BadRequest, FileNotFound, PermissionDenied, ServiceUnavailable
 from callfs.fs.policies import PolicyChange
 from callfs.fs.types import MoveRequest
+from callfs.fs.write.spec import WriteSpec
 from callfs.jobs.expiring_files import ExpiringFilesJob
 from callfs.jobs.purge.rules import PurgeRules
 from callfs.metadata.buckets.versioning import Mode, Period
@@ -150,6 +151,11 @@ class TestPeriod(ExpiryCase):
         await self.filesystem.history.restore(ALICE, "/d/sub/f", overwrite=True)
         await self.check_full_period("/d/sub/f")
 
+    async def test_a_copy(self):
+        await self.after(100)
+        await self.filesystem.session(ALICE).copy_file("/other/tree/f", "/d/f", WriteSpec())
+        await self.check_full_period("/d/f")
+
     async def test_a_restored_tree(self):
         await self.keep("/", keep=10 * PERIOD)
         for path in ("/d/sub", "/d"):
@@ -275,6 +281,14 @@ class TestHolds(ExpiryCase):
         assert await self.after(PERIOD) == ["held"]
         assert len(await self.store.records("version/", "version0")) == 4
 
+    async def test_one_that_fails_does_not_hold_the_others(self):
+        await self.expire()
+        for name in "abc":
+            await self.put(f"/d/{name}")
+        self.store.steps.fail("DeleteObject", ServiceUnavailable("the time is in doubt", 30))
+        assert len(await self.after(PERIOD)) == 1
+        assert await self.after(30) == []
+
     async def test_a_copy_in_progress(self):
         await self.expire()
         await self.put("/d/copy/f")
@@ -334,6 +348,14 @@ class TestPermissions(ExpiryCase):
         assert await self.after(PERIOD, "/own") == ["bobs"]
         await self.refused(PermissionDenied, self.expire("/own", 1))
         await self.expire("/own", None)
+
+    async def test_an_exemption_that_holds_the_files_of_others_is_not_a_way_in(self):
+        await self.put("/d/tmp/f")
+        await self.expire("/d/tmp")
+        await self.filesystem.session(BOB).create_directory("/d/tmp/bobs")
+        await self.expire("/d/tmp/bobs", 0, BOB)
+        await self.put("/d/tmp/bobs/alices")
+        await self.refused(PermissionDenied, self.expire("/d/tmp/bobs", None, BOB))
 
     async def test_the_root_and_the_homes_cannot_have_it(self):
         await self.expire()

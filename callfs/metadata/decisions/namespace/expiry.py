@@ -76,11 +76,12 @@ def changed_expiry(command: SetDirectory, access: Access, directory: Inode, fore
     """
     old, user = own_expiry(directory), command.principal.user
     # An owner stops managing a directory when somebody else adds an entry, but must still be able to stop this.
-    is_withdrawn = old is not None and old.user == user and not command.expire_after
-    check_manages(access, 0 if is_withdrawn else foreign_entries, "policy")
+    is_inherited = expiry_along(access.chain[:-1]) is not None
+    is_stopped = not is_inherited if command.expire_after is None else command.expire_after == 0
+    check_manages(access, 0 if is_stopped and old is not None and old.user == user else foreign_entries, "policy")
     if command.expire_after is None:
         changed = with_expiry(directory, None)
-        return _restarted(changed, command.at) if old is not None and expiry_along(access.chain[:-1]) else changed
+        return _restarted(changed, command.at) if old is not None and is_inherited else changed
     if not 0 <= command.expire_after <= MAX_KEEP:
         raise BadRequest(f"expire_after must be from 0 to {MAX_KEEP} seconds")
     if directory.path in (paths.ROOT, HOMES):
