@@ -29,6 +29,8 @@ UNRELEASED = {
     "record job/due-at/*",
     "record job/ended-link/*",
     "record job/expiring/*",
+    "record job/expiry-cursor",
+    "record job/expiry-lease",
     "record job/expiry-walk/*",
     "record job/history-rules/*",
 }
