@@ -141,7 +141,7 @@ class Scenario:
         }
 
     def add_files(self):
-        """Add content in every form, with attributes and a WebDAV lock."""
+        """Add content in every form, with attributes and locks."""
         headers = {"Cache-Control": "max-age=60", "X-CallFS-Tags": "city=K%C3%B6ln", "X-CallFS-Meta-Order": "4711"}
         self.put("/docs/inline.txt", headers=headers)
         self.put("/docs/empty", 0)
@@ -166,6 +166,9 @@ class Scenario:
         ok(dav.request("PROPPATCH", "/dav/docs/blob.bin", update, XML))
         self.put("/docs/locked/file.txt")
         self.saved["lock_token"] = ok(dav.request("LOCK", "/dav/docs/locked", EXCLUSIVE_LOCK, XML))["Lock-Token"]
+        lease = ok(dav.request("POST", "/v1/locks/docs/blob.bin")).json()["id"]
+        for method in ("PATCH", "DELETE"):
+            ok(dav.request(method, f"/v1/locks/docs/blob.bin?id={lease}"))
 
     def add_policies(self):
         """Add grants, quotas and storage policies."""

@@ -21,6 +21,8 @@ UNRELEASED = {
     "attribute :limited-at",
     "attribute :outdated",
     "attribute :series",
+    "command release_lease",
+    "command renew_lease",
     "field About.is_stand_in",
     "field About.keep",
     "field About.undecided",

@@ -214,10 +214,11 @@ class RaceTests(PostgresBinding, TestCase):
         assert await deferToThread(self.held.reached.wait, SECONDS)
         successor = self.other.apply(LockPath(**lease, at=2**61, token="u", ends_at=2**62, within=()))
         await self.ended_or_waits(successor)
-        assert not successor.called
+        has_waited = not successor.called
         self.held.let_go.set()
         await write
         await successor
+        assert has_waited
 
     async def test_two_moves_towards_each_other(self) -> None:
         """One folder comes into the other, and never each into the other, where no path would lead."""

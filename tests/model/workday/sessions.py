@@ -59,7 +59,22 @@ def compete_for_a_lock_file(office):
         answer = other.try_sftp(lambda second: second.write_file(path, b"x", "wxb"))
         assert answer.status != 200, "rule 10: two sessions hold one O_EXCL file"
         session.remove(path)
+    _lose_a_lock(office, file, user, rival)
     _check_unchanged(office, file, user)
+
+
+def _lose_a_lock(office, file, user, rival):
+    locks = f"/v1/locks{quoted(file.path)}"
+    office.events.append(f"{user} locks {file.path}, and writes it after {rival} has taken over")
+    holder, successor = office.clients[user], office.clients[rival]
+    lost = holder.request("POST", locks).json()["id"]
+    assert successor.request("POST", locks).status == 423, "rule 10: two clients hold one lock"
+    assert holder.request("DELETE", f"{locks}?id={lost}").status == 204
+    taken = successor.request("POST", locks).json()["id"]
+    for method, route in (("PUT", "/v1/files"), ("DELETE", "/v1/files"), ("PUT", "/dav"), ("DELETE", "/dav")):
+        answer = holder.request(method, f"{route}{quoted(file.path)}", b"", {"X-CallFS-Lock": lost})
+        assert answer.status == 412, "rule 10: a change has ignored its lost lock"
+    assert successor.request("DELETE", f"{locks}?id={taken}").status == 204
 
 
 def keep_a_file_open_during_an_overwrite(office):
