@@ -6,6 +6,7 @@ from contextlib import ExitStack, closing, suppress
 import pytest
 
 from callfs.client import AuthenticationFailed, Client, FileNotFound, ResourceLocked
+from callfs.client.tree_copies import TreeCopy
 from tests.support.raftcluster import running_raft_cluster
 from tests.support.s3_api import KEY_SECRET
 
@@ -82,3 +83,26 @@ def test_workers_on_all_nodes_do_each_job_once(tmp_path):
             list(threads.map(work, clients))
         assert done == names
         assert [entry.name for entry in clients[0].list("/films")] == names
+
+
+def test_webdav_and_background_copies_name_a_lock(start_daemon):
+    daemon = start_daemon()
+    with Client(daemon.origin, daemon.keys["alice"]) as files, closing(daemon.client()) as dav:
+        files.write("/source/a", b"a")
+        files.write("/out/file", b"old")
+        with files.lock("/out") as lock:
+            copy = TreeCopy(lock.files, "/source", "/out/background")
+            assert copy.start("keep", stop_on_error=True, jobs=None)
+            assert copy.wait().problems == []
+            changes = [
+                (method, f"/dav{source}", None, {"X-CallFS-Lock": lock.id, "Destination": f"/dav/out/{name}"})
+                for method, source, name in (
+                    ("COPY", "/source", "tree"),
+                    ("COPY", "/source/a", "file"),
+                    ("MOVE", "/out/background", "moved"),
+                )
+            ]
+            assert [dav.request(*each).status for each in changes] == [201, 204, 201]
+        files.mkdir("/out/background")
+        assert [dav.request(*each).status for each in changes] == [412] * 3
+        assert [entry.name for entry in files.list("/out")] == ["background", "file", "moved", "tree"]
