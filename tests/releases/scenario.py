@@ -177,7 +177,9 @@ class Scenario:
         self.alice.set_grants("/team", {"group:team": "write", "user:erin": "read"})
         for path in ("/limited", "/archive", "/site"):
             self.alice.mkdir(path)
-        self.put("/site/index.txt")
+        self.alice.write("/site/former.txt", b"former")
+        self.alice.write("/staging/index.txt", self.content("/site/index.txt"))
+        self.alice.move("/staging", "/site", replace_directory=True)
         self.admin.set_grants("/site", {"anyone": "read"})
         self.admin.set_others_may_create("/site", False)
         self.admin.set_policy("/limited", quota={"bytes": 1000, "files": 2})

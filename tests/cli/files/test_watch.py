@@ -258,6 +258,24 @@ def test_a_move_copies_nothing(files, site, folder, moves, is_local):
         site.assert_equal()
 
 
+@pytest.mark.parametrize("source", ["main/new", "staging"])
+@pytest.mark.parametrize("is_local", [False, True])
+def test_a_directory_is_published_again(files, site, folder, home, source, is_local):
+    site.write("site/same", "site/old")
+    following = site.follow(folder / "copy") if is_local else site.follow()
+    for number, destination in enumerate([f"{site.main}/site"] * 2 + [site.main] * (source == "staging")):
+        for name in ("same", f"sub/{number}"):
+            files.write(f"{home}/{source}/{name}", b"edition %d" % number)
+        if number:
+            following.catch_up()
+        files.move(f"{home}/{source}", destination, replace_directory=True)
+        following.catch_up()
+        if is_local:
+            assert local_snapshot(folder / "copy") == without_attributes(remote_snapshot(files, site.main))
+        else:
+            site.assert_equal()
+
+
 def test_a_move_during_a_batch_is_not_taken_for_a_deletion(files, site, monkeypatch):
     site.write("a/1", "a/2")
     following = site.follow()
