@@ -11,6 +11,7 @@ from callfs.errors import NotADirectory
 from callfs.fs.access import Waypoints, access_to, readable_or_waypoint
 from callfs.fs.context import FileContext
 from callfs.fs.types import Page
+from callfs.metadata.history.series import membership_of
 from callfs.metadata.interfaces import IMetadataStore
 from callfs.model import Inode, Principal
 from callfs.permissions import Access
@@ -138,7 +139,7 @@ async def _walk(
     while len(found) < limit:
         requested = min(page_size, limit - len(found))
         page = await metadata.walk(directory, after, max_depth, requested)
-        visible, skip_to = await visibility.select(page)
+        visible, skip_to = await visibility.select(page, after)
         found += visible
         if skip_to is not None:
             after, page_size = skip_to, _PAGE_SIZE_AFTER_SKIP
@@ -196,10 +197,11 @@ class Visibility:
         """Return false if it is known that no entry point is at or below a directory."""
         return self._points is None or self._points.may_exist(directory)
 
-    async def select(self, page: Sequence[Inode]) -> tuple[Sequence[Inode], str | None]:
+    async def select(self, page: Sequence[Inode], start: str) -> tuple[Sequence[Inode], str | None]:
         """
         Return the visible entries of a page, up to the first unreadable directory.
 
+        :param start: the path after which the page was read.
         :return: also the path after which the walk must continue, if it has reached such a directory.
         """
         if self.sees_everything:
@@ -212,8 +214,13 @@ class Visibility:
             if parent not in self.readable and parent not in self._unreadable:
                 # The parent precedes the cursor, but need not be its ancestor: /a sorts before /a.txt and /a/b.
                 access = await self._access_to(parent)
+                has_moved = access.whole_chain[-1].id != inode.parent_id
+                if has_moved and any(map(membership_of, access.whole_chain)):
+                    # A directory may have been replaced just now. Skipping it would show neither tree.
+                    self._chain = ()
+                    return found, found[-1].path if found else start
                 # If the parent was moved just now, its permissions are unknown.
-                self._note(parent, access if access.whole_chain[-1].id == inode.parent_id else None)
+                self._note(parent, None if has_moved else access)
             if (of_parent := self.readable.get(parent)) is None:
                 self._points = self._points or await Waypoints.of(self._metadata, self._principal)
                 after, point = await self._points.next_stop(parent, inode.path)

@@ -58,13 +58,13 @@ async def _search(
             max_matches=limit + 1 - len(matches),
         )
         found = await metadata.search(directory.path, after, step)
-        visible, skip_to = await visibility.select(found.entries)
+        visible, skip_to = await visibility.select(found.entries, after)
         matches += [inode for inode in visible if criteria.matches(principal, inode)]
         if len(matches) > limit:
             return Page(directory, matches[:limit], matches[limit - 1].path, visibility.readable)
         if found.is_finished and skip_to is None:
             return Page(directory, matches, None, visibility.readable)
-        after = skip_to or found.entries[-1].path
+        after = found.entries[-1].path if skip_to is None else skip_to
         # The client can decode the cursor, so it must be the path of a visible entry. Its position must not depend
         # on the number of steps, which hidden names influence.
         can_stop = bool(visible) and visible[-1].path == after

@@ -8,14 +8,14 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from callfs.client import CallFSError, Client
+from callfs.client import CallFSError, Client, Conflict, ResourceLocked
 from callfs.client.connections import ConnectionPool
 from callfs.client.errors import ConnectionFailed
 from tests.support.caller import Caller
 from tests.support.cluster import at_once, running_cluster
 from tests.support.feed import Reader
 from tests.support.raftcluster import running_raft_cluster
-from tests.support.s3_api import RawS3, s3_settings
+from tests.support.s3_api import RawS3, s3_client, s3_settings
 from tests.support.sftp import sftp_settings
 from tests.tiers import sized
 
@@ -128,6 +128,28 @@ def test_the_feed_tells_each_reader_to_drop_the_old_tree(files, alice, bob, home
         ["deleted /site", "rescan /site"],
         ["rescan /site/f", "rescan /site/f"],
     ]
+
+
+def test_only_the_holder_of_a_lock_publishes(files, home):
+    new, site = f"{home}/new", f"{home}/site"
+    publish(files, new, site)
+    with files.lock(site) as lock:
+        for content in (b"2", b"3"):
+            with pytest.raises(ResourceLocked):
+                publish(files, new, site)
+            publish(lock.files, new, site, content)
+    publish(files, new, site)
+
+
+def test_versioning_refuses_it(start_daemon):
+    daemon = start_daemon(s3_settings())
+    with Client(daemon.origin, daemon.keys["alice"]) as files:
+        publish(files, "/new", "/site")
+        s3_client(daemon, "carol").put_bucket_versioning(
+            Bucket="site", VersioningConfiguration={"Status": "Enabled"}
+        )
+        with pytest.raises(Conflict, match="versioning"):
+            publish(files, "/new", "/site")
 
 
 def test_the_option_is_refused_without_a_move_or_with_attributes(alice, home):

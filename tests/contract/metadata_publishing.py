@@ -51,6 +51,14 @@ class PublishingContract(StoreTests):
         await self.apply(FinishImport(at=0, import_id="import", store_id=self.store.store_id))
         assert await self.public_files() == ["/b/acl", "/b/d/policy"]
 
+    async def test_a_replaced_bucket_keeps_its_policy_and_revives_no_acl(self):
+        await self.apply_all(self.make.put("/b/d/acl"), self.make.put("/new/p/policy"))
+        await self.apply_all(self.publication(policy=PublicPolicy(("p/*",))), self.acl_token())
+        await self.apply(self.object_acl("/b/d/acl"))
+        await self.apply(self.make.move("/b/d", "/new/d"))
+        await self.apply(self.make.move("/new", "/b", replace_directory=True))
+        assert await self.public_files() == ["/b/p/policy"]
+
     async def test_commands_check_who_publishes(self):
         await self.apply(self.make.put("/b/d/k"))
         await self.apply(self.publication(policy=PublicPolicy(("none",))))

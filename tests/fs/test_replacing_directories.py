@@ -2,15 +2,27 @@
 
 from unittest import mock
 
-from callfs.errors import FileNotFound, QuotaExceeded
+from callfs.errors import FileNotFound, PermissionDenied, QuotaExceeded
 from callfs.fs.history import service
+from callfs.fs.history_items import ItemReader
+from callfs.fs.listing import list_page
 from callfs.fs.types import MoveRequest
-from callfs.metadata.commands import AttributeChanges, Purge, PurgeReason, SetDirectory
+from callfs.metadata.commands import (
+    AttributeChanges,
+    BeginImport,
+    FinishImport,
+    ImportRecords,
+    Purge,
+    PurgeReason,
+    SetDirectory,
+)
+from callfs.metadata.export.reader import ExportReader
 from callfs.model import Level
 from tests.fs import test_limited_rollback
 from tests.fs.limited_rollback import LAPTOP
 from tests.fs.test_history import CARL
 from tests.fs.test_history_identity import DORA, IdentityCase
+from tests.support import unguarded
 from tests.support.engine import ADMIN, ALICE, BOB
 
 
@@ -48,6 +60,18 @@ class TestOldTrees(Publishing, IdentityCase):
         assert await self.paths(DORA) == await self.paths(BOB) == []
         for item in items:
             await self.refused(FileNotFound, self.old_content(item, DORA))
+
+    async def test_they_still_do_after_an_export(self):
+        await self.shared_site()
+        chunks, reader = [], ExportReader()
+        await unguarded.export_metadata(self.store, chunks.append, 0, lambda _: None)
+        records = tuple(filter(None, map(reader.line, b"".join(chunks).splitlines(keepends=True))))
+        store = await self.open_store("imported")
+        await store.apply(BeginImport(at=0, import_id="import"))
+        await store.apply(ImportRecords(at=0, import_id="import", records=records))
+        await store.apply(FinishImport(at=0, import_id="import", store_id=store.store_id))
+        reader = ItemReader(store, DORA, self.now())
+        assert len([item async for item in reader.versions_since("/site/f", 0)]) == 2
 
     async def test_they_follow_the_directory_when_it_moves_or_is_deleted(self):
         await self.shared_site()
@@ -102,6 +126,21 @@ class TestOldTrees(Publishing, IdentityCase):
             assert await self.content("/site/f", DORA) == content
         assert await self.grants("/site") == grants
 
+    async def test_a_writer_of_the_parent_cannot_restore_a_private_one(self):
+        await self.grant("/", "user:bob", Level.WRITE)
+        await self.share("/site", ALICE)
+        await self.publish(f=b"1")
+        (item,) = await self.listed(BOB, "/site")
+        await self.refused(PermissionDenied, self.history.restore(BOB, "/site", item.version, destination="/old"))
+
+    async def test_the_grants_return_only_for_a_user_who_could_restore_the_deleted_directory(self):
+        await self.share("/site", ALICE, DORA)
+        await self.publish(f=b"1")
+        await self.remove("/site")
+        _, old = await self.listed(ALICE, "/site")
+        await self.history.restore(ALICE, "/site", old.version)
+        assert await self.grants("/site") is None
+
     async def test_the_quota_stays_and_applies_to_the_new_tree(self):
         await self.put("/site/f", bytes(60))
         await self.store.apply(SetDirectory(at=self.now(), principal=ADMIN, path="/site", quota={"bytes": 100}))
@@ -115,6 +154,22 @@ class TestOldTrees(Publishing, IdentityCase):
         await self.filesystem.session(ADMIN).set_attributes("/site", AttributeChanges(owner="bob"))
         await self.grant("/site", "user:alice", Level.WRITE)
         assert (await self.publish(f=b"2")).inode.owner == "bob"
+
+
+class TestListing(Publishing, IdentityCase):
+    async def test_a_resumed_page_does_not_skip_a_directory_that_is_replaced_meanwhile(self):
+        await self.publish(destination="/site", a=b"1", b=b"1")
+        walk, pending = self.store.walk, [{"a": b"2", "c": b"2"}]
+
+        async def walk_and_publish(*arguments):
+            page = await walk(*arguments)
+            if pending:
+                await self.publish(**pending.pop())
+            return page
+
+        with mock.patch.object(self.filesystem.context.metadata, "walk", walk_and_publish):
+            page = await list_page(self.filesystem.context, ALICE, "/", True, None, "/site/a", 10)
+        assert [each.path for each in page.entries] == ["/site/c"]
 
 
 class TestRollback(Publishing, IdentityCase):

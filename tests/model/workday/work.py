@@ -263,6 +263,26 @@ def move_elsewhere(office):
     return dict.fromkeys(moved)
 
 
+def publish_again(office):
+    """Replace a directory. To its users, it stays the same directory, and only its entries change."""
+    oracle = office.oracle
+    directory, user = office.pick_entry(lambda entry: entry.content is None and entry.parent is not None)
+    if any(user not in oracle.readers(each) for each in oracle.below(directory)):
+        raise NotPossible
+    staging = oracle.add(directory.parent, office.new_name())
+    office.cli(user, "mkdir", staging.path)
+    file = oracle.add(staging, office.new_name(".txt"))
+    upload(office, user, file)
+    oracle.learn_names()
+    office.cli(user, "mv", "-T", "--replace-directory", staging.path, directory.path)
+    for entry in oracle.below(directory):
+        if entry.parent is directory:
+            oracle.delete(entry)
+    oracle.move(file, directory, file.name)
+    oracle.delete(staging, permanently=True)
+    return {file: oracle.readers(directory)}
+
+
 def remove(office, user, entry):
     oracle, path = office.oracle, entry.path
     if any(user not in oracle.readers(each) for each in oracle.below(entry)):
@@ -327,6 +347,7 @@ STEPS = {
     rename_and_reuse_the_name: 1,
     move_over_another_file: 1,
     move_elsewhere: 2,
+    publish_again: 1,
     delete: 3,
     write_with_an_option: 1,
 }

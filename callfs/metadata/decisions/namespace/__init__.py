@@ -6,6 +6,7 @@ Decisions that change the directory tree.
 - ``readers``: decides who can read the result of a creation, an overwrite or a move
 - ``saves``, ``replacing``: find the predecessor of a new or moved file
 - ``succession``: passes a file's links and history to the file that replaces it
+- ``directory_succession``: passes a directory's settings to the directory that replaces it
 - ``moving_out``: keeps members from taking other users' entries out of a share
 - ``grants``, ``policies``: change a directory's grants, and its policies and quota
 - ``expiry``: the rules of expiry policies
