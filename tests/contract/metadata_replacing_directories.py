@@ -121,7 +121,7 @@ class DirectoryReplacementContract(StoreTests):
         await self.refused(self.replacing(), Conflict)
         await self.apply(self.make.create("/secret/f", "bob"))
         await self.close("/secret")
-        await self.give("/", "alice")
+        await self.give("/", "alice", Level.MANAGE)  # she may destroy it, but not read it
         await self.apply(self.make.create("/shared/f", "bob"))
         await self.close("/shared")
         await self.give("/shared", "alice")
@@ -129,7 +129,8 @@ class DirectoryReplacementContract(StoreTests):
         await self.give("/secret", "carol", Level.MANAGE)
         await self.give("/", "carol")
         await self.refused(self.replacing("carol", "/secret"), PermissionDenied)
-        moved = await self.apply(self.replacing("bob", "/secret"))
+        await self.give("/secret", "carol", Level.NONE)
+        moved = await self.apply(self.replacing(source="/secret", principal=Principal("bob", level=Level.WRITE)))
         assert (moved.inode.mode, moved.was_closed) == (0o700, True)
 
     async def test_a_child_quota_passes_only_for_a_manager(self):

@@ -81,7 +81,7 @@ def check_may_replace(source: Access, destination: Access, facts: Facts, at: int
 
 def _check_private_source(source: Access, destination: Access) -> None:
     moved, replaced = source.inode, destination.inode
-    if source.level < Level.MANAGE:
+    if not source.may_change_mode():
         raise _needs_manage(f"{moved.path} is private, so giving it the readers of {replaced.path}")
     if replaced.owner not in (moved.owner, ROOT_USER):
         raise Conflict(
