@@ -5,7 +5,7 @@ One node follows the change feed, and queues each file that arrives below a poli
 does not name its files: when a policy is set, when a directory arrives, and when entries of the feed are missing.
 
 The deletions are those of :mod:`callfs.jobs.lifecycle`. Their commands verify that an entry is due, so the queue
-and the lease only avoid work.
+is only a hint, and two nodes may briefly run the job together.
 """
 
 import math
@@ -21,9 +21,8 @@ from callfs.fs.buckets.service import Buckets
 from callfs.fs.expiry import ExpiryPolicies, chains_of
 from callfs.fs.feed_entries import BATCH_ENTRIES, Cursor, cursor_of, latest_cursor, read_after
 from callfs.jobs.expiry_queue import MAX_CHANGES, ExpiryQueue
-from callfs.jobs.leases import Lease
 from callfs.jobs.lifecycle import Expirations, Outcome
-from callfs.jobs.services import new_job
+from callfs.jobs.services import is_responsible, new_job
 from callfs.metadata.buckets.versions import fingerprint
 from callfs.metadata.decisions.namespace.expiry import due_at, is_plain_directory
 from callfs.metadata.feed import Change, ChangeKind
@@ -31,16 +30,15 @@ from callfs.metadata.history.expiry import EXPIRING, EXPIRY_WALKS, NOT_STARTED, 
 from callfs.metadata.records import DropRecords, RecordKind, key_range
 from callfs.metadata.storage.walks import Walk, restart
 from callfs.model import Inode
-from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.failure_log import log_failed
 from callfs.runtime.in_flight import map_in_order
 from callfs.runtime.periodic_job import HandledByAnotherNode, PeriodicService
+from callfs.storage.cluster_state import read_cluster
 from callfs.storage.context import StorageContext, microseconds
 from callfs.storage.finding_codes import Code, Kind, about
 from callfs.storage.findings import Finding, Verdict
 
 INTERVAL_SECONDS = 5.0
-_LEASE_SECONDS = 30.0
 _BATCH_SIZE = 100
 _CONCURRENCY = 16
 _MAX_UNSAVED_ENTRIES = 10_000
@@ -102,15 +100,6 @@ class ExpiringFilesJob(PeriodicService):
         self._policies = policies
         self._queue = ExpiryQueue(context.metadata, context.now)
         self._time = _SteadyTime(context)
-        self._lease = Lease(
-            context.metadata,
-            context.settings.instance_id,
-            context.now,
-            context.clock,
-            name="expiry-lease",
-            lock="expiry",
-            seconds=_LEASE_SECONDS,
-        )
         self._cursor: Cursor | None = None
         self._saved_position = 0
         self._started: dict[str, int] = {}
@@ -125,14 +114,6 @@ class ExpiringFilesJob(PeriodicService):
             new_job(context, "lifecycle", "expiring_files", "expiry_failed", self.run, INTERVAL_SECONDS)
         )
 
-    @returns_deferred
-    async def stopService(self) -> None:
-        """Stop, and let another node continue at once."""
-        await super().stopService()
-        if self._context.clock.seconds() < self._lease.until_seconds:
-            with suppress(CallFSError):
-                await self._lease.release()
-
     async def run(self) -> None:
         """Bring the queue up to date, and delete everything that is due."""
         context = self._context
@@ -143,7 +124,7 @@ class ExpiringFilesJob(PeriodicService):
             return
         self._may_have_records = has_more = True
         while has_more and not self.job.should_stop():
-            if not await self._lease.hold():
+            if not await self._is_responsible():
                 self._cursor = self._directories = None
                 self._set_stopped({})
                 raise HandledByAnotherNode
@@ -156,18 +137,22 @@ class ExpiringFilesJob(PeriodicService):
             is_walking = await self._walk()
             has_more = await self._expire() or is_behind or is_walking
 
+    async def _is_responsible(self) -> bool:
+        """Return whether the job is this node's. Renewing a lease would keep the disk of an idle node awake."""
+        live = [node.id for node in (await read_cluster(self._context.recent)).nodes.values() if node.is_up]
+        return is_responsible(self._context, "expiry", live)
+
     async def _clean_up(self) -> None:
         """Delete the job's records after the last policy has gone."""
         metadata = self._context.metadata
         if self._may_have_records and await _CURSORS.read(metadata, _CURSOR) is not None:
-            if await EXPIRING.read_page(metadata, limit=1) or not await self._lease.hold():
+            if await EXPIRING.read_page(metadata, limit=1) or not await self._is_responsible():
                 return
             # The cursor goes first. Without it, a new policy starts with a walk.
             await self._queue.write([DropRecords(*key_range(_CURSORS.prefix + _CURSOR))])
             self._cursor = None
             while not self.job.should_stop() and (taken := await self._queue.due(None, MAX_CHANGES)):
                 await self._queue.change(dict.fromkeys(each.value for each in taken), taken)
-            await self._lease.release()
         self._may_have_records = False
 
     async def _read_index(self) -> None:

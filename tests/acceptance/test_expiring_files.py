@@ -6,6 +6,7 @@ import re
 import pytest
 
 from callfs.client import BadRequest, Client, PermissionDenied
+from callfs.storage.placement.cluster import responsible_node
 from tests.acceptance.test_quotas import run
 from tests.support.raftcluster import running_raft_cluster
 from tests.support.waiting import eventually
@@ -65,8 +66,15 @@ def test_with_workers(start_daemon):
     test_each_store(start_daemon, {"server": {"workers": 2}})
 
 
-def test_a_raft_cluster(tmp_path):
+@pytest.mark.timeout(300)
+def test_a_raft_cluster_continues_without_the_node_that_ran_the_job(tmp_path):
     with running_raft_cluster(tmp_path) as cluster:
-        one, other, _ = cluster.nodes
+        nodes = {f"node-{number}": node for number, node in enumerate(cluster.nodes, 1)}
+        responsible = nodes[responsible_node("expiry", nodes)]
+        one, other = cluster.others(responsible)
         with Client(one.origin, one.keys["alice"]) as alice, Client(other.origin, other.keys["bob"]) as bob:
             check_expiry(alice, bob)
+            responsible.kill()
+            cluster.leader(one, other)
+            alice.write("/d/late", b"late")
+            eventually(lambda: not bob.exists("/d/late"), within_seconds=120, what="the takeover")

@@ -473,12 +473,12 @@ class TestCost(ExpiryCase):
             assert await self.store.get("/d/old4") is None
         assert costs[1] <= costs[0]
 
-    async def test_writes_elsewhere_cause_no_command(self):
+    async def test_neither_time_nor_writes_elsewhere_cause_a_command(self):
         await self.expire()
         await self.job.run()
         before = self.store.steps.passed["WriteRecords"]
         await self.put("/other/f")
-        await self.job.run()
+        await self.after(PERIOD)
         assert self.store.steps.passed["WriteRecords"] == before
 
     async def test_a_walk_has_several_pages(self):

@@ -73,7 +73,7 @@ _RECORD_NAMES = {
     "fs.usage.records.USERS": ["@*"],
     "jobs.clock._SAVED": ["history"],
     "jobs.expiring_files._CURSORS": ["expiry-cursor"],
-    "jobs.leases._HOLDERS": ["expiry-lease", "lifecycle-lease", "maintenance", "webhooks"],
+    "jobs.leases._HOLDERS": ["lifecycle-lease", "maintenance", "webhooks"],
     "jobs.lifecycle._STATES": ["lifecycle"],
     "jobs.maintenance.fsck_hold._HOLDS": ["hold"],
     "metadata.accounts.REVISIONS": ["accounts"],

@@ -32,7 +32,6 @@ UNRELEASED = {
     "record job/ended-link/*",
     "record job/expiring/*",
     "record job/expiry-cursor",
-    "record job/expiry-lease",
     "record job/expiry-walk/*",
     "record job/history-rules/*",
 }
