@@ -473,7 +473,8 @@ class RenewLease(Command[WriteLock], frozen=True, kw_only=True, tag="renew_lease
     Extend one of the principal's leases. Its path need not exist any longer.
 
     :raises callfs.errors.LockLost: the principal has no such lease on the path.
-    :raises callfs.errors.PermissionDenied: the principal may no longer write the entry.
+    :raises callfs.errors.PermissionDenied: the principal may no longer write the entry or, if it has left the path,
+        a new one there.
     """
 
     principal: Principal

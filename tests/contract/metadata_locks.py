@@ -147,6 +147,24 @@ class WriteLockContract(StoreTests):
         await self.apply(self.lease("/d/f", "demoted", principal=Principal("bob", is_admin=True)))
         await self.refused(self.renew("/d/f", "demoted", user="bob"), PermissionDenied)
 
+    async def test_the_token_of_another_user_opens_no_lock(self) -> None:
+        """Clients choose their tokens, and WebDAV shows those of others."""
+        await self.apply(self.make.create("/d/f"))
+        await self.apply(self.make.create("/own"))
+        await self.apply(self.lease("/d/f", "t"))
+        await self.apply(self.lease("/own", "t", principal=ADMIN))
+        for path in ("/d/f", "/d"):
+            await self.refused(self.lease(path, "second", principal=ADMIN, within=("t",)), ResourceLocked)
+
+    async def test_a_lease_without_a_visible_entry_needs_permission_too(self) -> None:
+        for path in ("/d/hidden", "/d/removed"):
+            await self.apply(self.make.create(path))
+            await self.apply(self.lease(path, path))
+        await self.apply(self.make.remove("/d/removed", **naming("/d/removed")))
+        for path in ("/d/hidden", "/d/removed"):
+            await self.refused(self.renew(path, path, is_restricted=True), PermissionDenied)
+            await self.apply(self.renew(path, path))
+
     async def test_a_locked_file(self) -> None:
         """Only its user changes it, and only with the token; everybody reads it."""
         await self.apply(self.make.create("/d/f"))

@@ -23,6 +23,7 @@ from callfs.metadata.decisions.tree.lock_records import StoredLock
 from callfs.metadata.decisions.tree.lookup import check_may_write, resolve_path
 from callfs.metadata.records import SetRecord
 from callfs.model import Inode, Level, Principal
+from callfs.permissions import Access
 
 
 def held_leases(facts: Facts, principal: Principal, tokens: Sequence[str], at: int) -> list[StoredLock]:
@@ -77,9 +78,13 @@ def renew_lease(command: RenewLease, facts: Facts) -> Decision:
     stored, inode = _addressed_lease(command, facts)
     renewed = replace(stored.value, ends_at=command.ends_at, key_id=command.principal.key_id)
     effects: list[Effect] = [*lock_records.replace(stored, renewed)]
+    lookup = resolve_path(facts, command.path, command.principal)
     if inode is not None:
-        check_may_write(resolve_path(facts, command.path, command.principal).access)
+        check_may_write(lookup.access)
         effects.append(_flag(facts, inode, stored, command.at, renewed))
+    elif not Access.along(command.principal, lookup.ancestors).may_change_new(command.path):
+        # The lease still keeps others from locking the path, and from moving or deleting its ancestors.
+        raise lookup.access.refusal(Level.WRITE, command.path, f"no permission to write {command.path}")
     return Decision(renewed, tuple(effects))
 
 

@@ -38,7 +38,7 @@ def lock_path(command: LockPath, facts: Facts) -> Decision:
     nearby = [stored.value for stored in active_locks(facts, chain, command.at, below=new.deep)]
     leases = [each for each in lock_records.leases_around(facts, new.path, new.deep) if overlap(new, each.value)]
     for lock in (*nearby, *(stored.value for stored in leases if stored.value.ends_at > command.at)):
-        if overlap(new, lock) and (lock.exclusive or new.exclusive) and lock.token not in within:
+        if overlap(new, lock) and (lock.exclusive or new.exclusive) and not is_among(lock, new.user, within):
             raise locked_error(lock, command.path, command.at)
     own = lock_records.locks_of_user(facts, new.user)
     if new.is_lease and any(stored.value.token == new.token for stored in own):
@@ -174,7 +174,7 @@ def check_locks(
         if covers(lock, path) or (renames and (lock.path == parent_path or paths.is_within(lock.path, path)))
     ]
     tokens = (*preconditions.lock_tokens, *preconditions.leases)
-    held = {lock.path for lock in relevant if lock.token in tokens and lock.user == principal.user}
+    held = {lock.path for lock in relevant if is_among(lock, principal.user, tokens)}
     for lock in relevant:
         if lock.path not in held:
             raise locked_error(lock, path, at)
@@ -183,6 +183,11 @@ def check_locks(
 def end_locks(facts: Facts, inode: Inode) -> Iterable[Effect]:
     """Return the effects that end the locks on an inode and its descendants, because it is moved or removed."""
     return lock_records.delete(lock_records.locks_within(facts, inode))
+
+
+def is_among(lock: WriteLock, user: str, tokens: Sequence[str]) -> bool:
+    """Return whether a user has named a lock. Clients can choose their tokens, so two users can have the same."""
+    return lock.user == user and lock.token in tokens
 
 
 def covers(lock: WriteLock, path: str) -> bool:
