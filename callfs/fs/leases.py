@@ -19,12 +19,12 @@ from callfs.fs.write.spec import Source, WriteSpec
 from callfs.metadata.commands import LockPath, ReleaseLease, RenewLease, WriteLock
 from callfs.metadata.decisions.tree import lock_records
 from callfs.metadata.decisions.tree.lock_records import LOCKS_BY_PATH
-from callfs.metadata.decisions.tree.write_locks import covers
+from callfs.metadata.decisions.tree.write_locks import covers, is_among
 from callfs.model import Preconditions, Principal
 from callfs.paths import is_within
 from callfs.runtime import requesters
 from callfs.storage.context import microseconds
-from callfs.telemetry.waits import Cause, counted
+from callfs.telemetry import waits
 
 POLL_SECONDS = 0.1
 """How often a process reads a lock that has waiters. Any node can release it, and no feed entry says so."""
@@ -66,12 +66,14 @@ class Leases:
         context = self._context
         deadline = context.clock.seconds() + request.wait_seconds
         while True:
+            client = await principal()
             try:
-                return await self._attempt(await principal(), request)
+                return await self._attempt(client, request)
             except ResourceLocked:
                 if context.clock.seconds() >= deadline:
                     raise
-            await self._wait(await self._obstacle(request), deadline)
+            with waits.waiting_for(waits.Cause.LOCK):
+                await self._wait(await self._obstacle(client.user, request), deadline)
             if self._is_stopped:
                 raise ServiceUnavailable("the server is stopping; ask for the lock again")
 
@@ -122,14 +124,14 @@ class Leases:
             raise requesters.ClientLeft
         return lease
 
-    async def _obstacle(self, request: LeaseRequest) -> str | None:
+    async def _obstacle(self, user: str, request: LeaseRequest) -> str | None:
         """Return the name of the record of a lock that is in a request's way, if there still is one."""
         context = self._context
         for prefix in lock_records.prefixes_around(request.path, below=True):
             async for stored in LOCKS_BY_PATH.read_all(context.metadata, prefix):
                 lock = stored.value
                 overlaps = covers(lock, request.path) or is_within(lock.path, request.path)
-                if overlaps and lock.ends_at > context.now() and lock.token not in request.within:
+                if overlaps and lock.ends_at > context.now() and not is_among(lock, user, request.within):
                     return stored.name
         return None
 
@@ -147,7 +149,7 @@ class Leases:
         if not is_watched:
             Deferred.fromCoroutine(self._watch(name))
         try:
-            await counted(Cause.LOCK, woken)
+            await woken
         finally:
             waiters.remove(woken)
             if timer.active():
@@ -157,6 +159,7 @@ class Leases:
         """Read a lock's record while it has waiters, and wake them when it has ended."""
         context, waiters = self._context, self._waiters[name]
         requesters.detach()  # the first waiter may leave before the others
+        waits.detach()
         try:
             with suppress(CallFSError):  # each waiter finds out for itself whether the store is unavailable
                 while waiters and not self._is_stopped:

@@ -7,8 +7,12 @@ import pytest
 
 from callfs.client import AuthenticationFailed, Client, FileNotFound, ResourceLocked
 from callfs.client.tree_copies import TreeCopy
+from tests.support import tus
 from tests.support.raftcluster import running_raft_cluster
 from tests.support.s3_api import KEY_SECRET
+from tests.support.waiting import eventually
+
+LOCK_INFO = b'<lockinfo xmlns="DAV:"><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>'
 
 
 def test_a_token_names_a_lock(start_daemon):
@@ -83,6 +87,54 @@ def test_workers_on_all_nodes_do_each_job_once(tmp_path):
             list(threads.map(work, clients))
         assert done == names
         assert [entry.name for entry in clients[0].list("/films")] == names
+
+
+def test_no_change_ignores_a_lost_lock(start_daemon):
+    daemon = start_daemon()
+    with Client(daemon.origin, daemon.keys["alice"]) as files, closing(daemon.client()) as raw:
+        files.write("/d/file", b"old")
+        with files.lock("/d") as lock:
+            lost = {"X-CallFS-Lock": lock.id}
+            upload = tus.begun(raw, 1, lost, path="/d/upload")
+        cursor = files.changes().cursor
+        json, offset = {"Content-Type": "application/json"}, {"Upload-Offset": "0", "Tus-Resumable": "1.0.0"}
+        properties = b'<propertyupdate xmlns="DAV:"><set><prop><a xmlns="x:">b</a></prop></set></propertyupdate>'
+        for method, target, body, headers in (
+            ("PUT", "/v1/files/d/large", bytes(300_000), {}),
+            ("POST", "/v1/files/d/new/", b"", {}),
+            ("PUT", "/v1/files/d/copy?copy_from=/d/file", b"", {}),
+            ("PATCH", "/v1/files/d/file", b'{"name": "moved"}', json),
+            ("PATCH", "/v1/files/d/file", b'{"content_type": "a/b"}', json),
+            ("DELETE", "/v1/files/d?recursive=true&permanent=true", b"", {}),
+            ("POST", "/v1/locks/d/lock?create=true", b"", {}),
+            ("PATCH", upload, b"x", offset | {"Content-Type": "application/offset+octet-stream"}),
+            ("MKCOL", "/dav/d/new", b"", {}),
+            ("PROPPATCH", "/dav/d/file", properties, {}),
+            ("COPY", "/dav/d", b"", {"Destination": "/dav/e", "Depth": "0"}),
+        ):
+            assert raw.request(method, target, body, headers | lost).status == 412, (method, target)
+        assert not files.changes("/", cursor).changes
+
+
+@pytest.mark.parametrize("workers", [1, 2])
+@pytest.mark.parametrize("obstacle", ["the file", "its name"])
+def test_the_log_shows_the_wait_for_a_lock(start_daemon, workers, obstacle):
+    daemon = start_daemon({"log": {"slow_request": 0.2}, "server": {"workers": workers}})
+    with closing(daemon.client()) as alice:
+        alice.made("/d")
+        if obstacle == "the file":
+            assert alice.request("POST", "/v1/locks/d/job?create=true").status == 200
+        else:
+            assert alice.request("LOCK", "/dav/d", LOCK_INFO, {"Depth": "0"}).status == 200
+        waiter = alice.request("POST", "/v1/locks/d/job?create=true&wait=0.5", None, {"X-Request-ID": "waiter"})
+        assert waiter.status == 423
+
+    def logged(name):
+        return [each for each in daemon.events() if (each.get("event"), each.get("client_request_id")) == name]
+
+    (event,) = eventually(lambda: logged(("request", "waiter")), what="the request is logged")
+    assert event["lock_seconds"] > 0
+    assert not logged(("slow_request", "waiter"))
 
 
 def test_webdav_and_background_copies_name_a_lock(start_daemon):
