@@ -4,9 +4,10 @@ import copy
 import json
 import re
 import ssl
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
+from functools import cache
 from http import HTTPStatus
 from types import TracebackType
 from typing import Any, NoReturn, Self
@@ -50,7 +51,8 @@ class BaseClient:
         self._connections = ConnectionPool(url, headers, timeout_seconds, tls, address=address)
         self._origin = OriginCheck(self._connections.health)
         self._retries = Retries(patience_seconds)
-        self._lock_headers: Mapping[str, str] = {}
+        self._lock_ids: tuple[str, ...] = ()
+        self._inherited_lock_ids: Callable[[], tuple[str, ...]] = tuple
         self.url = self._connections.url
 
     def __enter__(self) -> Self:
@@ -68,9 +70,22 @@ class BaseClient:
     def _naming(self, *lock_ids: str) -> Self:
         """Return a client with the same connections, whose changes also name these locks."""
         client = copy.copy(self)
-        if lock_ids:
-            client._lock_headers = {LOCK_HEADER: ",".join((*self._lock_headers.values(), *lock_ids))}
+        client._lock_ids += lock_ids
         return client
+
+    def _inherit_locks(self, by_store: Mapping[str, tuple[str, ...]]) -> None:
+        """Name the locks of this server's store in all changes. The first change asks which store that is."""
+        if by_store:
+            self._inherited_lock_ids = cache(lambda: by_store.get(self._store_id(), ()))
+
+    def _store_id(self) -> str:
+        """Return the ID that all nodes of the server's store share, whatever their URL."""
+        return str(self._json(Request(method="GET", target="/v1/me", repeatable=True)).get("store_id", ""))
+
+    def _lock_headers(self) -> Mapping[str, str]:
+        """Return the headers with which a change names its locks."""
+        lock_ids = (*self._inherited_lock_ids(), *self._lock_ids)
+        return {LOCK_HEADER: ",".join(lock_ids)} if lock_ids else {}
 
     def _impatient(self, timeout_seconds: float) -> Self:
         """Return a client with connections of its own, which waits no longer for a change than for a read."""
@@ -104,8 +119,8 @@ class BaseClient:
         return self._retries.run(lambda: self._send_once(request), self._retry_predicate(request))
 
     def _send_once(self, request: Request) -> Response:
-        if self._lock_headers and _changes_files(request):
-            request = replace(request, headers={**request.headers, **self._lock_headers})
+        if _changes_files(request) and (naming := self._lock_headers()):
+            request = replace(request, headers={**request.headers, **naming})
         response = self._connections.send(request)
         if response.status < HTTPStatus.MULTIPLE_CHOICES:
             if self._origin.is_foreign(response):

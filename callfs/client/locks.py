@@ -122,7 +122,7 @@ class Lock[C: BaseClient]:
         query = {"id": lock_id, "ttl": str(self._ttl_seconds), "wait": f"{wait_seconds:.3f}"}
         target = path_target(self.path, query | ({"create": "true"} if self._create else {}), _LOCKS)
         request = Request(
-            method="POST", target=target, headers=self._client._lock_headers, wait_seconds=wait_seconds
+            method="POST", target=target, headers=self._client._lock_headers(), wait_seconds=wait_seconds
         )
         is_granted = False
         try:

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
-from urllib.parse import quote, urlsplit
+from urllib.parse import urlsplit
 
 from callfs.client.client import Client
 from callfs.client.errors import InvalidLogin
@@ -23,7 +23,7 @@ from callfs.runtime.variables import describe_leftover
 
 DEFAULT_NAME = "default"
 _LOCKS_VARIABLE = "CALLFS_CLIENT_LOCKS"
-"""The locks of the enclosing ``callfs lock`` commands, as ``ID@URL``, separated by spaces."""
+"""The locks of the enclosing ``callfs lock`` commands, as ``ID@STORE``, separated by spaces."""
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]*")
 
 
@@ -45,7 +45,7 @@ class Server:
         """
         Create a client for this server. The parameters are those of :class:`~callfs.client.Client`.
 
-        Under ``callfs lock``, its changes name the locks that are held on this server.
+        Under ``callfs lock``, its changes name the locks that are held in this server's store.
 
         :raises InvalidLogin: the URL, the key or the CA file is invalid.
         """
@@ -64,25 +64,22 @@ class Server:
             )
         except (ValueError, OSError) as error:
             raise InvalidLogin(str(error)) from error
-        return client._naming(*_lock_ids(os.environ, client.url))
+        client._inherit_locks(_locks_by_store(os.environ))
+        return client
 
 
-def with_lock(environ: Mapping[str, str], url: str, lock_id: str) -> dict[str, str]:
-    """Return the environment for a command whose changes on a server must name one more lock."""
-    locks = {_LOCKS_VARIABLE: f"{environ.get(_LOCKS_VARIABLE, '')} {lock_id}@{_server_key(url)}".lstrip()}
-    return {**environ, **locks, "CALLFS_CLIENT_LOCK": ",".join(_lock_ids(locks, url))}
+def with_lock(environ: Mapping[str, str], store_id: str, lock_id: str) -> dict[str, str]:
+    """Return the environment for a command whose changes in a store must name one more lock."""
+    locks = {_LOCKS_VARIABLE: f"{environ.get(_LOCKS_VARIABLE, '')} {lock_id}@{store_id}".lstrip()}
+    return {**environ, **locks, "CALLFS_CLIENT_LOCK": ",".join(_locks_by_store(locks)[store_id])}
 
 
-def _lock_ids(environ: Mapping[str, str], url: str) -> list[str]:
-    items = (item.partition("@") for item in environ.get(_LOCKS_VARIABLE, "").split())
-    return [lock_id for lock_id, _, server in items if server == _server_key(url)]
-
-
-def _server_key(url: str) -> str:
-    """Return the form of a base URL that is the same for its usual spellings."""
-    parts = urlsplit(url)
-    port = parts.port or (443 if parts.scheme == "https" else 80)
-    return f"{parts.scheme}://{parts.hostname}:{port}{quote(parts.path)}"
+def _locks_by_store(environ: Mapping[str, str]) -> dict[str, tuple[str, ...]]:
+    locks: dict[str, tuple[str, ...]] = {}
+    for item in environ.get(_LOCKS_VARIABLE, "").split():
+        lock_id, _, store_id = item.partition("@")
+        locks[store_id] = (*locks.get(store_id, ()), lock_id)
+    return locks
 
 
 def _parse_address(text: str) -> tuple[str, int]:

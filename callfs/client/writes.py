@@ -288,7 +288,7 @@ class WriteMethods(FileMethods):
         metadata = {"path": path, "overwrite": overwrite, "filetype": media_type}
         metadata |= {"mtime": mtime.isoformat()} if mtime else {}
         metadata |= _header_metadata(conditions)
-        conditions = {**conditions, **self._lock_headers}  # an upload that began under other locks is not resumed
+        conditions = {**conditions, **self._lock_headers()}  # an upload that began under other locks starts anew
         uploader = resumed_uploads.Uploader(self.url, self._send_once, self._retries)
         return uploader.send(source, body, path_target(path), metadata, conditions, first_attempt)
 

@@ -65,6 +65,7 @@ def lock(
             raise UsageFailure("--no-wait cannot be combined with --timeout")
         remote = parse(path)
         client = Servers().client(remote)
+        store_id = client._store_id()
         wanted = client.lock(remote.path, wait_seconds=0 if no_wait else timeout, ttl_seconds=ttl, create=create)
         try:
             with (
@@ -72,7 +73,7 @@ def lock(
                 hint(FileNotFound, "if it is only a lock file, add --create"),
                 wanted as held,
             ):
-                status = child.run(with_lock(os.environ, client.url, held.id), lambda: held.is_lost, failures.note)
+                status = child.run(with_lock(os.environ, store_id, held.id), lambda: held.is_lost, failures.note)
         except ResourceLocked as error:
             failures.note(format_error(error))
             status = conflict_exit_code

@@ -65,14 +65,22 @@ def test_nested_commands_name_all_locks(start, files, home, film):
     assert (process.returncode, files.read(f"{home}/done")) == (0, b"new")
 
 
-def test_a_lock_is_named_only_on_its_server(daemon, home, monkeypatch):
-    lost, server = "00000000-0000-4000-8000-000000000000", Server(daemon.origin, daemon.keys["alice"])
-    monkeypatch.setattr(os, "environ", with_lock(os.environ, "https://other.example", lost))
+def test_a_lock_is_named_only_in_its_store(daemon, files, home, monkeypatch):
+    lost = "00000000-0000-4000-8000-000000000000"
+    server = Server(daemon.origin, files.create_key(level="append").key)  # it cannot read the feed
+    monkeypatch.setattr(os, "environ", with_lock(os.environ, "another-store", lost))
     with server.client() as client:
-        client.write(f"{home}/a", b"a")
-    monkeypatch.setattr(os, "environ", with_lock(os.environ, daemon.origin.upper(), lost))
+        client.mkdir(f"{home}/a")
+    monkeypatch.setattr(os, "environ", with_lock(os.environ, files.changes(rescan=True).store_id, lost))
     with server.client() as client, pytest.raises(LockLost):
-        client.write(f"{home}/a", b"a")
+        client.mkdir(f"{home}/b")
+
+
+def test_a_lock_is_named_through_another_url(start, daemon, files, home, film):
+    other = daemon.origin.replace("127.0.0.1", "localhost")
+    process = start(film, script=f"CALLFS_CLIENT_URL={other} {CALLFS} mv {film} {home}/done")
+    assert process.communicate(timeout=120)[1] == ""
+    assert files.exists(f"{home}/done")
 
 
 def test_a_paused_holder_cannot_publish(start, files, home, film):

@@ -115,6 +115,7 @@ class Me(User):
     :param is_admin: false for an administrator's limited key.
     :param key_id: the ID of the key, or null for a key in the configuration.
     :param path: the path to which the key is limited.
+    :param store_id: the ID of the metadata store. It is the same on all nodes and after a restore.
     """
 
     is_restricted: bool
@@ -123,6 +124,7 @@ class Me(User):
     key_id: str | None
     level: LevelName
     path: str
+    store_id: str
 
 
 class Account(User):
@@ -188,6 +190,7 @@ class UserResource:
         self._accounts = filesystem.accounts
         self._usage = filesystem.usage
         self._people = filesystem.people
+        self._feed = filesystem.changes
         self._configured_keys = configured_keys
 
     @route(router, "/v1/whoami")
@@ -210,6 +213,7 @@ class UserResource:
             key_id=principal.key_id,
             level=principal.level.label,
             path=principal.scope,
+            store_id=self._feed.store_id,
         )
 
     @route(router, "/v1/me", methods=("PATCH",), headers={})
