@@ -37,6 +37,7 @@ from callfs.metadata.commands import (
 )
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.namespace.rename import move as decide_move
+from callfs.metadata.decisions.tree.leases import held_leases
 from callfs.metadata.decisions.tree.lookup import check_may_write, existing_entry
 from callfs.metadata.decisions.tree.preconditions import check_preconditions
 from callfs.metadata.history.items import Kind, item_path
@@ -240,6 +241,7 @@ async def check_move(context: FileContext, command: Move) -> None:
     """
     prefetched = await _prefetch_facts(context, command)
     facts = cast(Facts, prefetched)
+    await prefetched.run(partial(held_leases, facts, command.principal, command.preconditions.leases, command.at))
     if command.destination != command.source or command.attributes.any():
         await apply_with_usage(context, command, lambda each: prefetched.run(partial(decide_move, each, facts)))
         return

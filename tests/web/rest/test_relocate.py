@@ -70,6 +70,14 @@ class TestRelocating(RelocatingCase):
         assert (await self.patch("/a", {"backend": "s3", "name": "b", "overwrite": True})).status == 200
         assert await self.places_of("/b") == [S3]
 
+    async def test_a_lost_lock(self) -> None:
+        """Nothing is relocated, with or without a new name."""
+        await self.put_at(SECOND, "/a")
+        lost = {"x-callfs-lock": "00000000-0000-4000-8000-000000000000"}
+        for change in ({"backend": "s3"}, {"backend": "s3", "name": "b"}):
+            assert (await self.patch("/a", change, headers=lost)).status == 412
+            assert await self.head("/a") == ("localfs", SECOND)
+
     async def test_out_of_reach(self) -> None:
         """A node that is down: 503, with Retry-After, and the file is as it was."""
         await self.put_at(SECOND, "/a")
