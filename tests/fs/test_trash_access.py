@@ -261,6 +261,17 @@ class TestWaysIn(TeamCase):
                 wrong.append((first, second, renames, problems, losses, is_broken))
         assert not wrong, "\n".join(map(str, wrong))
 
+    async def test_a_rollback_keeps_the_link_of_a_file_that_was_restored_first(self):
+        for first in ("put", "word"):
+            await self.put(path := f"/team/{first}/f")
+            token, before = await self.link(path), await self.moment()
+            await self.damage(path, f"{first} remove")
+            await self.advance(1)
+            await self.history.restore(ALICE, path)
+            page = await self.history.rollback(ALICE, f"/team/{first}", before, False, None, False)
+            assert ([step.problem for step in page.steps], page.lost) == ([None], ())
+            assert await self.target_of(token) == path
+
     async def test_a_link_that_stayed_with_a_predecessor_is_lost_only_for_earlier_versions(self):
         await self.put(path := "/team/document")
         token, linked = await self.link(path), await self.moment()

@@ -225,6 +225,21 @@ def _without_temporary_files(office, sizes):
     return {path: size for path, size in sizes.items() if path not in returned}
 
 
+def _lacks_only_links_in_the_trash(result, then):
+    """
+    Return whether a rollback misses only the links of files that were overwritten and then deleted.
+
+    The version returns. The deleted file stays in the trash with its links, and the rollback must say so.
+    """
+    paths = [
+        re.escape(each)
+        for path, (entry, content, _) in then.items()
+        if content and not entry.is_live and (entry.content is not content or len(content.pasts) > 1)
+        for each in (path, entry.path)
+    ]
+    return _reports_only(result, re.compile(rf"the download link of \S+ to ({'|'.join(paths)}) no longer works"))
+
+
 def roll_back_to(office, user, directory, moment, renames):
     oracle, area, former = office.oracle, directory.area, moment.entries[directory][0]
     command = ["rollback", directory.path, "--to", moment.time, *["--renames"] * renames]
@@ -238,7 +253,7 @@ def roll_back_to(office, user, directory, moment, renames):
         checks.check_tree(office, everywhere=True)
     result = office.cli(user, *command, check=False)
     sizes = _without_temporary_files(office, checks.sizes(checks.listing(office, area)))
-    if _has_recovered(office, result):
+    if _has_recovered(office, result) or _lacks_only_links_in_the_trash(result, then):
         for path, (entry, content, readers) in then.items():
             # A user is not told about entries that are hidden from them.
             if user == ADMIN or (user in readers and entry.private_to <= {user}):
