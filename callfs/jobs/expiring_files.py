@@ -23,6 +23,7 @@ from callfs.fs.feed_entries import BATCH_ENTRIES, Cursor, cursor_of, latest_curs
 from callfs.jobs.expiry_queue import MAX_CHANGES, ExpiryQueue
 from callfs.jobs.lifecycle import Expirations, Outcome
 from callfs.jobs.services import is_responsible, new_job
+from callfs.metadata.buckets.versioning import lock_in
 from callfs.metadata.buckets.versions import fingerprint
 from callfs.metadata.decisions.namespace.expiry import due_at, is_plain_directory
 from callfs.metadata.feed import Change, ChangeKind
@@ -30,6 +31,7 @@ from callfs.metadata.history.expiry import EXPIRING, EXPIRY_WALKS, NOT_STARTED, 
 from callfs.metadata.records import DropRecords, RecordKind, key_range
 from callfs.metadata.storage.walks import Walk, restart
 from callfs.model import Inode
+from callfs.runtime.clock import TOLERANCE
 from callfs.runtime.failure_log import log_failed
 from callfs.runtime.in_flight import map_in_order
 from callfs.runtime.periodic_job import HandledByAnotherNode, PeriodicService
@@ -45,7 +47,7 @@ _MAX_UNSAVED_ENTRIES = 10_000
 """How far the stored cursor may lag if the entries of the feed concern no policy."""
 _MIN_RETRY = microseconds(30)
 _MAX_RETRY = microseconds(3600)
-"""An entry that is held is tried again after a tenth of the time for which it is overdue, within these limits."""
+"""An entry that fails is tried again after a tenth of the time for which it is overdue, within these limits."""
 _MIN_STEP = microseconds(1)
 _CHECK_SECONDS = 60.0
 """How often the job checks that the users of the policies still manage them."""
@@ -109,6 +111,8 @@ class ExpiringFilesJob(PeriodicService):
         self._stopped: dict[str, Expiring] = {}
         """The policies that have stopped, by directory ID."""
         self._check_seconds = -math.inf
+        self._skew = 0
+        """How far the clock of another node may be behind."""
         self._may_have_records = True
         super().__init__(
             new_job(context, "lifecycle", "expiring_files", "expiry_failed", self.run, INTERVAL_SECONDS)
@@ -139,8 +143,9 @@ class ExpiringFilesJob(PeriodicService):
 
     async def _is_responsible(self) -> bool:
         """Return whether the job is this node's. Renewing a lease would keep the disk of an idle node awake."""
-        live = [node.id for node in (await read_cluster(self._context.recent)).nodes.values() if node.is_up]
-        return is_responsible(self._context, "expiry", live)
+        nodes = (await read_cluster(self._context.recent)).nodes.values()
+        self._skew = TOLERANCE if len(nodes) > 1 else 0
+        return is_responsible(self._context, "expiry", [node.id for node in nodes if node.is_up])
 
     async def _clean_up(self) -> None:
         """Delete the job's records after the last policy has gone."""
@@ -156,10 +161,15 @@ class ExpiringFilesJob(PeriodicService):
         self._may_have_records = False
 
     async def _read_index(self) -> None:
+        """Read the index, and record which policies have stopped or started. A start gives each file a period."""
         started = {}
         async for record in EXPIRING.read_all(self._context.metadata):
             started[record.name] = record.value
-            if record.value == NOT_STARTED:
+            if record.name in self._stopped:
+                if record.value != NOT_STARTED:
+                    started[record.name] = NOT_STARTED
+                    await self._queue.write([record.replace(NOT_STARTED)])
+            elif record.value == NOT_STARTED:
                 started[record.name] = now = self._context.now()
                 await self._queue.write([record.replace(now), *restart(EXPIRY_WALKS, record.name, now)])
         if started != self._started:
@@ -172,17 +182,23 @@ class ExpiringFilesJob(PeriodicService):
         return self._directories
 
     async def _check_users(self) -> None:
-        """Report the policies that have stopped, and queue the files of those that have resumed."""
+        """Find the policies that have stopped or resumed. Each run checks those that had stopped."""
         context, stopped = self._context, dict[str, Expiring]()
-        if context.clock.seconds() < self._check_seconds:
+        checks_all = context.clock.seconds() >= self._check_seconds
+        if not checks_all and not self._stopped:
             return
-        for path in filter(paths.is_addressable, await self._live_directories()):
+        for path, directory in (await self._live_directories()).items():
+            if not paths.is_addressable(path) or not (checks_all or directory.id in self._stopped):
+                continue
             expiring = expiry_along(await context.metadata.get_chain(path))
             if expiring is not None and await self._policies.principal_of(expiring) is None:
                 stopped[expiring.directory.id] = expiring
-        await self._request_walks(self._stopped.keys() - stopped.keys())
+        has_changed = stopped.keys() != self._stopped.keys()
         self._set_stopped(stopped)
-        self._check_seconds = context.clock.seconds() + _CHECK_SECONDS
+        if has_changed:
+            await self._read_index()
+        if checks_all:
+            self._check_seconds = context.clock.seconds() + _CHECK_SECONDS
 
     def _set_stopped(self, stopped: dict[str, Expiring]) -> None:
         old, self._stopped = self._stopped, stopped
@@ -232,7 +248,7 @@ class ExpiringFilesJob(PeriodicService):
     async def _queue_changes(self, changes: Sequence[Change]) -> bool:
         """Update the queue for some changes, and return whether any concerned a policy."""
         arrivals = {each.inode_id: each.after.path for each in changes if each.after and _affects_tree(each)}
-        if arrivals:
+        if arrivals or any(each.is_directory and each.kind is ChangeKind.DELETE for each in changes):
             self._directories = None
         directories = await self._live_directories()
 
@@ -287,12 +303,17 @@ class ExpiringFilesJob(PeriodicService):
             times: dict[str, int | None] = {}
             async for chain in chains_of(metadata, top, page):
                 if (expiring := expiry_along(chain)) is not None and expiring.reaches(chain):
-                    times[chain[-1].id] = self._due_at(expiring, chain)
+                    times[chain[-1].id] = self._due_after_walk(expiring, chain)
             await self._queue.change(times)
         progress = walk.replace(Walk(walk.value.at, page[-1].path)) if len(page) == MAX_CHANGES else walk.delete()
         with suppress(Conflict):  # the walk has been requested again
             await self._queue.write([progress])
         return True
+
+    def _due_after_walk(self, expiring: Expiring, chain: Sequence[Inode]) -> int:
+        # A slow node may have stamped the event that started the period, but that event has happened by now.
+        at = self._due_at(expiring, chain)
+        return max(at, min(at + self._skew, self._context.earliest() + expiring.period))
 
     def _due_at(self, expiring: Expiring, chain: Sequence[Inode]) -> int:
         return due_at(expiring, chain, self._started.get(expiring.directory.id, NOT_STARTED))
@@ -306,6 +327,8 @@ class ExpiringFilesJob(PeriodicService):
         for chain in await map_in_order(times, self._chain_of, _CONCURRENCY):
             if not chain or (expiring := expiry_along(chain[:-1])) is None or not expiring.reaches(chain):
                 continue
+            if expiring.directory.id in self._stopped:  # a walk queues its files again when it resumes
+                continue
             remaining = self._due_at(expiring, chain) - self._time.reached(expiring.period)
             if remaining <= 0:
                 due.append((expiring, chain))
@@ -317,13 +340,22 @@ class ExpiringFilesJob(PeriodicService):
         for (expiring, chain), outcome in zip(
             due, await map_in_order(due, self._delete, _CONCURRENCY), strict=True
         ):
-            if outcome is not Outcome.EXPIRED and (outcome is Outcome.REFUSED or not chain[-1].is_directory):
-                overdue = self._context.earliest() - self._due_at(expiring, chain)
-                times[chain[-1].id] = self._context.earliest() + min(max(overdue // 10, _MIN_RETRY), _MAX_RETRY)
+            if outcome is not Outcome.EXPIRED and (outcome is not Outcome.SKIPPED or not chain[-1].is_directory):
+                times[chain[-1].id] = self._retry_at(expiring, chain, outcome)
         for parent_id in parents & times.keys():  # it was tried before its last entry had gone
             times[parent_id] = self._context.earliest()
         await self._queue.change(times, taken)
         return True
+
+    def _retry_at(self, expiring: Expiring, chain: Sequence[Inode], outcome: Outcome) -> int:
+        """Return when to try an entry again. The feed reports a changed object lock, but not the end of a lock."""
+        now, lock = self._context.earliest(), lock_in(chain[-1].headers)
+        if lock.period is not None and lock.period.until > now:
+            return lock.period.until
+        if outcome is Outcome.LOCKED and not lock.legal_hold:
+            return now + _MIN_RETRY
+        overdue = now - self._due_at(expiring, chain)
+        return now + min(max(overdue // 10, _MIN_RETRY), _MAX_RETRY)
 
     async def _chain_of(self, inode_id: str) -> Sequence[Inode]:
         """Return the inodes along the path of a live file or of an empty directory, and otherwise none."""

@@ -66,7 +66,9 @@ class Outcome(enum.Enum):
     SKIPPED = enum.auto()
     """It has changed or gone since it was judged."""
     REFUSED = enum.auto()
-    """It is locked, or the principal may not delete it."""
+    """The principal may not delete it."""
+    LOCKED = enum.auto()
+    """A lock, an object lock or an unfinished copy holds it."""
 
 
 class Expirations:
@@ -102,8 +104,10 @@ class Expirations:
             outcome = Outcome.SKIPPED if await expiry is False else Outcome.EXPIRED
         except FileNotFound, NotFound:
             outcome = Outcome.SKIPPED
-        except PermissionDenied, ResourceLocked:
+        except PermissionDenied:
             outcome = Outcome.REFUSED
+        except ResourceLocked:
+            outcome = Outcome.LOCKED
         self.outcomes[outcome] += 1
         return outcome
 
@@ -238,13 +242,14 @@ class _BucketPass:
                 await self._visit_uploads()
         finally:
             outcomes = self._expirations.outcomes
-            if outcomes[Outcome.EXPIRED] or outcomes[Outcome.REFUSED]:
+            refused = outcomes[Outcome.REFUSED] + outcomes[Outcome.LOCKED]
+            if outcomes[Outcome.EXPIRED] or refused:
                 _log.info(
                     "the lifecycle rules of {path} expired {expired} entries; {refused} were locked or denied",
                     event="lifecycle_applied",
                     path=self._bucket.path,
                     expired=outcomes[Outcome.EXPIRED],
-                    refused=outcomes[Outcome.REFUSED],
+                    refused=refused,
                 )
 
     def _affects_objects(self, rule: Rule) -> bool:

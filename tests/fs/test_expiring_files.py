@@ -1,26 +1,37 @@
 """Files expire by the policy of their directory, and never before their time."""
 
 import secrets
+from hashlib import sha256
 
 import pytest
 from msgspec.structs import replace
 
 from callfs.errors import BadRequest, FileNotFound, PermissionDenied, ServiceUnavailable
+from callfs.fs.imports.operations import MakeDirectory, Store, Update
+from callfs.fs.imports.service import Imports
 from callfs.fs.policies import PolicyChange
 from callfs.fs.types import MoveRequest
 from callfs.fs.write.spec import WriteSpec
 from callfs.jobs.expiring_files import ExpiringFilesJob
 from callfs.jobs.purge.rules import PurgeRules
+from callfs.metadata.buckets.directories import DropDirectoryMarker, PutDirectoryMarker
 from callfs.metadata.buckets.versioning import Mode, Period
 from callfs.metadata.buckets.versions import SetVersionAttributes, SetVersioning
-from callfs.metadata.commands import AttributeChanges, NoteCopy, SetDirectory, WriteRecords
+from callfs.metadata.commands import (
+    AttributeChanges,
+    NoteCopy,
+    RegisterInstance,
+    Remove,
+    SetDirectory,
+    WriteRecords,
+)
 from callfs.metadata.export.copy_store import Import
 from callfs.metadata.export.reader import ExportReader
 from callfs.metadata.feed import CHANGES
 from callfs.metadata.history.expiry import EXPIRING
 from callfs.metadata.history.policy import HistoryPolicy
 from callfs.metadata.records import DropRecords
-from callfs.model import HISTORY_ID, Level, Principal
+from callfs.model import HISTORY_ID, NO_PRECONDITIONS, Level, Principal
 from tests.support import unguarded
 from tests.support.engine import ADMIN, ALICE, BOB, SECOND, EngineCase
 
@@ -167,6 +178,47 @@ class TestPeriod(ExpiryCase):
             await self.filesystem.history.restore(ALICE, path)
             await self.check_full_period("/d/sub/f")
 
+    async def test_an_import_of_old_files(self):
+        await self.after(100)
+        store = Store("/d/old/f", "alice", None, 1, None, None, None, None, None, 1, sha256(b"x").digest(), b"x")
+        operations = [MakeDirectory("/d/old", "alice", None), store, Update("/d/old", mtime=1)]
+        results = await Imports(self.filesystem.context, None).execute(operations)
+        assert [each.mtime for each in results[1:]] == [1, 1]
+        await self.check_full_period("/d/old/f")
+
+    async def test_s3_markers_leave_an_exemption(self):
+        await self.expire("/d/sub", 0)
+        marker = {"at": self.now(), "principal": BOB, "path": "/d/sub"}
+        await self.store.apply(
+            PutDirectoryMarker(**marker, inode_id="unused", parent_ids=(), headers={"cache-control": "no-cache"})
+        )
+        await self.store.apply(DropDirectoryMarker(**marker, preconditions=NO_PRECONDITIONS))
+        assert await self.after(2 * PERIOD) == ["sub", "sub/f"]
+
+    async def test_a_rollback(self):
+        await self.keep(keep=10 * PERIOD, overwrites=True)
+        await self.put("/d/changed", b"old")
+        await self.after(1)
+        before = self.now()
+        await self.after(100)
+        await self.put("/d/changed", b"new")
+        assert await self.after(PERIOD - 1) == ["changed"]
+        await self.filesystem.history.rollback(ALICE, "/d", before, False, None, False)
+        assert await self.after(PERIOD - 1) == ["changed", "sub", "sub/f"]
+        assert await self.after(1) == []
+
+    async def test_a_directory_does_not_keep_the_exemption_of_a_deleted_one(self):
+        await self.expire("/d/sub", 0)
+        await self.after(100)
+        # A tree is taken apart later, and its policy stays in the index until then.
+        at = self.now()
+        await self.store.apply(
+            Remove(at=at, principal=ALICE, path="/d/sub", garbage_not_before_at=at, recursive=True)
+        )
+        await self.put("/d/sub/f")
+        assert len(await EXPIRING.read_page(self.store)) == 2
+        await self.check_full_period("/d/sub/f")
+
     async def test_a_shorter_period_starts_anew(self):
         await self.after(100)
         await self.expire(after=60)
@@ -229,6 +281,19 @@ class TestPeriod(ExpiryCase):
         self.filesystem = own
         assert "f" in await self.after(PERIOD - 1)
 
+    async def test_walks_allow_for_a_node_whose_clock_is_behind(self):
+        await self.store.apply(RegisterInstance(at=0, instance_id="slow", root_id=None, api_endpoint=""))
+        for name, change in (
+            ("sub/f", lambda: self.expire(after=PERIOD + 1)),
+            ("other/tree/f", lambda: self.move("/other", "/d/other")),
+        ):
+            await self.after(100)
+            self.step = -50
+            await change()
+            self.step = 0
+            assert name in await self.after(PERIOD)
+            assert name not in await self.after(1)
+
     async def test_nothing_expires_after_lost_commits(self):
         async def is_rewound():
             return True
@@ -267,6 +332,23 @@ class TestHolds(ExpiryCase):
         await self.filesystem.session(ALICE).lock("/d/f", PERIOD + 10)
         assert await self.after(PERIOD) == ["f"]
         assert await self.after(30) == []
+
+    async def test_a_file_goes_soon_after_a_long_lock(self):
+        await self.expire(after=60)
+        await self.put("/d/f")
+        await self.filesystem.session(ALICE).lock("/d/f", 3000)
+        assert await self.after(2999) == ["f"]
+        assert await self.after(50) == []
+
+    async def test_a_file_goes_when_a_long_retention_ends(self):
+        at = self.now()
+        await self.store.apply(SetVersioning(at=at, principal=ADMIN, path="/d", is_suspended=False, has_lock=True))
+        await self.expire()
+        await self.put("/d/f")
+        period = Period(Mode.COMPLIANCE, at + 100 * PERIOD * SECOND)
+        await self.store.apply(SetVersionAttributes(at=at, principal=ADMIN, path="/d/f", period=period))
+        assert await self.after(100 * PERIOD - 1) == ["f"]
+        assert await self.after(1) == []
 
     async def test_object_locks(self):
         at = self.now()
@@ -391,15 +473,29 @@ class TestPermissions(ExpiryCase):
         await self.put("/d/f")
         await self.expire(principal=BOB)
         await self.grant("/d", bob=Level.WRITE)
-        assert await self.after(PERIOD) == ["f"]
+        await self.advance(PERIOD)
         await self.check_command_refuses("/d/f", BOB, PermissionDenied)
         await self.check_command_refuses("/d/f", ALICE)
+        assert await self.after(PERIOD) == ["f"]
         assert (await self.filesystem.policies.read(ALICE, "/d")).expiry.is_stopped
         alarms = self.filesystem.context.alarms.active
         assert "bob no longer manages" in alarms["expiry"].line
         await self.expire()
         await self.check_full_period("/d/f")
         assert not alarms
+
+    async def test_files_get_the_full_period_when_it_resumes(self):
+        await self.grant("/d", bob=Level.MANAGE)
+        await self.expire(principal=BOB)
+        for restarts in (False, True):
+            await self.put("/d/f")
+            await self.grant("/d", bob=Level.WRITE)
+            assert await self.after(10 * PERIOD) == ["f"]
+            await self.grant("/d", bob=Level.MANAGE)
+            await self.check_command_refuses("/d/f", BOB)
+            if restarts:
+                self.restart()
+            await self.check_full_period("/d/f")
 
     async def test_it_does_not_pass_to_a_new_user_of_the_same_name(self):
         await self.filesystem.accounts.add("dora")

@@ -5,7 +5,7 @@ A file's period starts at the latest of these events, all by the server's clock:
 
 - the file was written, moved, restored, or got other attributes
 - one of its ancestors was moved or restored
-- the policy was set, or began to reach the file in another way
+- the policy was set or resumed, or began to reach the file in another way
 - the store was imported, as from a backup
 
 Writes store nothing for this. :mod:`callfs.jobs.expiring_files` finds the files that are due.
@@ -31,7 +31,8 @@ EXPIRING = RecordKind("job/expiring", int)
 """
 The index of the directories that set a policy, by ID. No period below one starts before the value.
 
-An import stores :data:`NOT_STARTED`, which the job replaces when the store is first used.
+An import stores :data:`NOT_STARTED`, which the job replaces when the store is first used. The job stores it too,
+while a policy has stopped.
 """
 EXPIRY_WALKS = RecordKind("job/expiry-walk", Walk)
 """The directories whose files the job has yet to queue, by ID."""
