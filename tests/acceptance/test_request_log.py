@@ -141,6 +141,18 @@ def test_a_stalled_store_makes_every_kind_of_write_slow(node, top):
         assert logged(node, path=f"{top}/twice", method="MKCOL")["lock_seconds"] > 0
 
 
+def test_a_request_whose_client_gave_up_shows_its_wait(node, top):
+    alice = node.client()
+    with closing(sqlite3.connect(node.database, isolation_level=None)) as database:
+        database.execute("BEGIN IMMEDIATE")
+        with alice.connect() as wire:
+            wire.send_request("MKCOL", f"/dav{top}/new", alice.authorization())
+            pace(4 * SLOW_SECONDS)
+        database.execute("ROLLBACK")
+    assert logged(node, path=f"{top}/new")["metadata_seconds"] > 0
+    assert logged(node, "slow_request", path=f"{top}/new")["metadata_seconds"] > 0
+
+
 def test_a_slow_client_is_no_slow_request(node, top):
     alice = node.client()
     upload = tus.begun(alice, len(LARGE), path=f"{top}/tus")
