@@ -324,8 +324,14 @@ class ExpiringFilesJob(PeriodicService):
             return False
         times: dict[str, int | None] = dict.fromkeys(each.value for each in taken)
         due: list[tuple[Expiring, Sequence[Inode]]] = []
-        for chain in await map_in_order(times, self._chain_of, _CONCURRENCY):
-            if not chain or (expiring := expiry_along(chain[:-1])) is None or not expiring.reaches(chain):
+        chains = await map_in_order(times, self._chain_of, _CONCURRENCY)
+        # A node whose clock is behind may just have written a file, which then looks old. The feed queues it anew.
+        if (changed := await self._files_changed_since_cursor()) is None:
+            return True
+        for chain in chains:
+            if not chain or chain[-1].id in changed:
+                continue
+            if (expiring := expiry_along(chain[:-1])) is None or not expiring.reaches(chain):
                 continue
             if expiring.directory.id in self._stopped:  # a walk queues its files again when it resumes
                 continue
@@ -346,6 +352,15 @@ class ExpiringFilesJob(PeriodicService):
             times[parent_id] = self._context.earliest()
         await self._queue.change(times, taken)
         return True
+
+    async def _files_changed_since_cursor(self) -> set[str] | None:
+        """Return the IDs of the files in the unread part of the feed, or ``None`` if the job is far behind."""
+        assert self._cursor is not None
+        with suppress(CursorExpired):
+            entries = await read_after(self._context.metadata, self._cursor, BATCH_ENTRIES)
+            if len(entries) < BATCH_ENTRIES:
+                return {each.value.inode_id for each in entries if not each.value.is_directory}
+        return None
 
     def _retry_at(self, expiring: Expiring, chain: Sequence[Inode], outcome: Outcome) -> int:
         """Return when to try an entry again. The feed reports a changed object lock, but not the end of a lock."""

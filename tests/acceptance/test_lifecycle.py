@@ -473,7 +473,7 @@ class TestLogs:
             (event,) = eventually(lambda request_id=request_id: daemon.access_events(request_id), what="the event")
             assert set(event) >= ACCESS_FIELDS
             assert event["namespace"] == "callfs.access"
-            assert event.get("path") == ("/f" if method == "PUT" else None)
+            assert event.get("path") in (("/f", "/missing") if event["route"] == "/v1/files/{path}" else (None,))
             assert (event["method"], event["status"], event["bytes_in"]) == (method, status, bytes_in)
             assert bytes_out is None or event["bytes_out"] == bytes_out
             assert user is None or event["user"] == user

@@ -33,6 +33,7 @@ from callfs.metadata.history.policy import HistoryPolicy
 from callfs.metadata.records import DropRecords
 from callfs.model import HISTORY_ID, NO_PRECONDITIONS, Level, Principal
 from tests.support import unguarded
+from tests.support.advice import follows_advice
 from tests.support.engine import ADMIN, ALICE, BOB, SECOND, EngineCase
 
 PERIOD = 600
@@ -281,6 +282,21 @@ class TestPeriod(ExpiryCase):
         self.filesystem = own
         assert "f" in await self.after(PERIOD - 1)
 
+    async def test_an_overwrite_by_such_a_node_while_the_file_is_due(self):
+        await self.after(PERIOD - 1)
+        await self.advance(1)
+        walk = self.job._walk
+
+        async def overwrite_first():  # the job has just read the feed
+            self.job._walk, self.step = walk, -2 * PERIOD
+            await self.put("/d/sub/f")
+            self.step = 0
+            return await walk()
+
+        self.job._walk = overwrite_first
+        assert await self.after(PERIOD - 1) == ["sub", "sub/f"]
+        assert await self.after(1) == []
+
     async def test_walks_allow_for_a_node_whose_clock_is_behind(self):
         await self.store.apply(RegisterInstance(at=0, instance_id="slow", root_id=None, api_endpoint=""))
         for name, change in (
@@ -468,6 +484,7 @@ class TestPermissions(ExpiryCase):
         assert "closed/f" in await self.after(PERIOD - 1)
         assert await self.after(1) == ["secret"]
 
+    @follows_advice("callfs.jobs.expiring_files", "set its expire-after again")
     async def test_it_stops_with_the_permission_of_its_user(self):
         await self.grant("/d", bob=Level.MANAGE)
         await self.put("/d/f")
