@@ -126,6 +126,18 @@ class TestOldTrees(Publishing, IdentityCase):
             assert await self.content("/site/f", DORA) == content
         assert await self.grants("/site") == grants
 
+    async def test_a_restore_does_not_take_one_out_of_its_readers_reach(self):
+        await self.share("/site", BOB, DORA)
+        await self.grant("/site", "user:alice", Level.MANAGE)
+        await self.put("/site/f", b"1", principal=DORA)
+        await self.publish(f=b"2")
+        await self.move("/site", "/www")
+        for user, destination in ((BOB, "/bobs"), (ALICE, "/alices"), (BOB, "/site")):
+            (item,) = await self.listed(DORA, "/www", recursive=False)
+            await self.history.restore(user, "/www", item.version, destination=destination)
+            assert await self.content(f"{destination}/f", user) == b"1"
+        assert await self.versions("/www/f", DORA) == [b"1"]
+
     async def test_a_writer_of_the_parent_cannot_restore_a_private_one(self):
         await self.grant("/", "user:bob", Level.WRITE)
         await self.share("/site", ALICE)

@@ -3,7 +3,8 @@ Restores an item on request. That is usually one command, but three cases take s
 
 - A directory is merged with the stand-in that an earlier restore has created at its path.
 - A directory returns to a bucket with S3 versions file by file, so that each file becomes a version.
-- An item that the principal may not destroy is copied to a destination where they could destroy it.
+- An item that the principal may not destroy is copied to a destination where they could destroy it. So is a
+  replaced directory that would lose the grants of its successor.
 """
 
 from collections.abc import Sequence

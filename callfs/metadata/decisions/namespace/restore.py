@@ -156,6 +156,8 @@ def restore(command: Restore, facts: Facts) -> Decision:
     if not _undoes_own_deletion(command, retained, place, lookup):
         check_destination(move, access.now, lookup, facts)
     check_destination_locks(move, lookup, facts)
+    if outdated_in(hidden[-1]) is not None and not inheriting:
+        _check_may_leave_grants(command, facts, access, hidden[-1], is_in_place)
     if not is_in_place:
         _check_stays_kept(command, facts, access, hidden[-1], lookup)
     check_move_fits(move, inode, lookup.inode, hidden[:-1], lookup.ancestors, is_in_place)
@@ -279,12 +281,33 @@ def _without_public_grants(facts: Facts, top: Inode) -> tuple[Inode, Sequence[Ef
     return without_grant(top, ANYONE), effects
 
 
+def _needs_copy(command: Restore) -> Conflict:
+    return Conflict(f"{command.path} must stay in the history; copy it instead", **{NEEDS_COPY: True})
+
+
+def _check_may_leave_grants(
+    command: Restore, facts: Facts, access: ItemAccess, directory: Inode, is_in_place: bool
+) -> None:
+    """
+    Refuse to let anybody but its owner take a replaced directory away from the grants of its successor.
+
+    It returns without them, so the grantees, including the principal, would lose both the item and the result.
+    """
+    placed = access.place.slot[-1]
+    if not settings_of(placed).grants:
+        return
+    if not owns(command.principal, placed.owner):
+        raise _needs_copy(command)
+    if not is_in_place and not access.may_destroy(facts.foreign_entries(directory.id)):
+        raise _needs_copy(command)
+
+
 def _check_stays_kept(command: Restore, facts: Facts, access: ItemAccess, inode: Inode, lookup: PathLookup) -> None:
     """Refuse to let a principal who may not purge an item move it to where they could get rid of it."""
     foreign = facts.foreign_entries(inode.id) if inode.is_directory else 0
     if access.may_destroy(foreign):
         return
-    needs_copy = Conflict(f"{command.path} must stay in the history; copy it instead", **{NEEDS_COPY: True})
+    needs_copy = _needs_copy(command)
     try:
         check_may_move_out(access.now, lookup.ancestors, foreign, command.at)
         check_may_move_in(access.now, lookup, foreign)
