@@ -59,6 +59,16 @@ class PublishingContract(StoreTests):
         await self.apply(self.make.move("/new", "/b", replace_directory=True))
         assert await self.public_files() == ["/b/p/policy"]
 
+    async def test_a_bucket_cannot_shed_its_restrictions_by_replacing_another(self):
+        await self.apply_all(self.make.put("/b/k"), self.make.put("/other/k"))
+        replacing = {"source": "/b", "destination": "/other", "replace_directory": True}
+        await self.apply(self.publication(block=AccessBlock(restrict_public_buckets=True)))
+        await self.refused(self.make.move(**replacing), Conflict)
+        await self.apply(self.publication(block=None, publishers=Publishers.ADMINISTRATORS))
+        await self.refused(self.make.move(**replacing), Conflict)
+        await self.apply(self.publication(publishers=None))
+        await self.apply(self.make.move(**replacing))
+
     async def test_commands_check_who_publishes(self):
         await self.apply(self.make.put("/b/d/k"))
         await self.apply(self.publication(policy=PublicPolicy(("none",))))

@@ -1,5 +1,7 @@
 """The contract of metadata stores: a move with ``replace_directory``."""
 
+from functools import partial
+
 from callfs.errors import (
     BadRequest,
     Conflict,
@@ -9,6 +11,7 @@ from callfs.errors import (
     ResourceLocked,
 )
 from callfs.grants import settings_of
+from callfs.metadata.buckets.publishing import SetPublication
 from callfs.metadata.buckets.settings import BUCKET_SETTINGS, SetBucketSetting, setting_names
 from callfs.metadata.commands import AttributeChanges, LockPath, SetDirectory, UnlockPath
 from callfs.metadata.decisions.namespace.grants import SHARED, SetAccess
@@ -16,6 +19,7 @@ from callfs.metadata.history.policy import own_history
 from callfs.metadata.quotas import CHILD_QUOTAS
 from callfs.metadata.records import SEPARATOR
 from callfs.model import HISTORY_ID, Level, LinkKind, LinkTerms, Preconditions, Principal
+from callfs.publishing import AccessBlock
 from tests.contract.history_model import set_history
 from tests.contract.metadata_base import HOUR, StoreTests
 from tests.contract.metadata_keys import ADMIN
@@ -113,6 +117,20 @@ class DirectoryReplacementContract(StoreTests):
         await self.give("/new", "alice")
         await self.refused(self.replacing(), PermissionDenied)
         await self.apply(self.replacing("bob"))
+
+    async def test_only_a_manager_drops_the_quotas_or_the_bucket_settings_of_the_source(self):
+        await self.give("/", "alice")
+        settings = (
+            partial(SetDirectory, quota={"files": 9}),
+            partial(SetDirectory, child_quota={"files": 9}),
+            partial(SetBucketSetting, name="encryption", value=b"required"),
+            partial(SetPublication, block=AccessBlock(block_public_acls=True)),
+        )
+        for setting in settings:
+            await self.two_trees("bob", "bob")
+            await self.apply(setting(at=self.make.tick(), principal=ADMIN, path="/new"))
+            await self.refused(self.replacing(), PermissionDenied)
+            await self.apply(self.replacing("bob"))
 
     async def test_a_private_source_gets_no_reader_by_surprise(self):
         await self.two_trees(site_owner="bob")

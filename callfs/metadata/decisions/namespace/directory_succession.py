@@ -29,23 +29,47 @@ from callfs.metadata.decisions.namespace.retained_access import change_retained
 from callfs.metadata.decisions.namespace.succession import moved_links
 from callfs.metadata.decisions.tree import lock_records
 from callfs.metadata.decisions.tree.lookup import already_exists_error, check_may_write
+from callfs.metadata.decisions.tree.publishing import check_publication_may_end
 from callfs.metadata.decisions.tree.write_locks import end_locks
 from callfs.metadata.history.expiry import own_expiry
 from callfs.metadata.history.items import retained_of
 from callfs.metadata.history.lineage import FATES, Fate
-from callfs.metadata.history.policy import NO_HISTORY, own_history
 from callfs.metadata.history.reader_periods import with_reader_periods
 from callfs.metadata.history.series import Membership, membership_of, with_membership
 from callfs.metadata.quotas import has_child_quota
 from callfs.metadata.storage.policy import own_policy
 from callfs.metadata.storage.walks import TIERING, restart
-from callfs.metadata.system_attributes import CLOSED_AT, IGNORED_MODE, OUTDATED, Trait, names_with, with_attribute
+from callfs.metadata.system_attributes import (
+    CHILD_QUOTA,
+    CLOSED_AT,
+    EXPIRY,
+    HISTORY_POLICY,
+    IGNORED_MODE,
+    OUTDATED,
+    QUOTA,
+    SETTINGS,
+    STORAGE_POLICY,
+    Trait,
+    names_with,
+    with_attribute,
+)
 from callfs.model import ROOT_USER, Inode, Level
 from callfs.permissions import Access
 from callfs.publishing import PUBLISHED_ATTRIBUTE, publication_of
 from callfs.sharing import Intent, closed, is_private
 
 _SETTINGS = names_with(Trait.DIRECTORY_SETTING)
+_MANAGED_SETTINGS = (
+    ACCESS_ATTRIBUTE,
+    PUBLISHED_ATTRIBUTE,
+    HISTORY_POLICY,
+    EXPIRY,
+    STORAGE_POLICY,
+    QUOTA,
+    CHILD_QUOTA,
+    SETTINGS,
+)
+"""The settings that a user with only ``write`` cannot change, and so must not be able to drop."""
 
 
 def check_request(command: Move, source: Inode) -> None:
@@ -70,10 +94,10 @@ def check_may_replace(source: Access, destination: Access, facts: Facts, at: int
     if has_child_quota(replaced) and not destination.may_manage(foreign):
         # The new subdirectories cannot be checked one by one, and only a manager may raise their quotas.
         raise _needs_manage(f"{replaced.path} has a child quota, so replacing it")
-    has_settings = ACCESS_ATTRIBUTE in (moved.headers or ()) or own_history(moved) != NO_HISTORY
-    has_settings |= own_expiry(moved) is not None
+    has_settings = any(name in (moved.headers or ()) for name in _MANAGED_SETTINGS)
     if has_settings and not source.may_manage(facts.foreign_entries(moved.id)):
         raise _needs_manage(f"{moved.path} would lose its grants and its policy, which")
+    check_publication_may_end(moved, replaced.path)
     if is_private(moved.mode):
         _check_private_source(source, destination)
     check_not_protected(destination.chain, at, "replaced")

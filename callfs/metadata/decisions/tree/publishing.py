@@ -92,6 +92,14 @@ def with_public_acl(principal: Principal, chain: Sequence[Inode], request: str) 
     return with_attribute(file, PUBLIC, seal)
 
 
+def check_publication_may_end(bucket: Inode, destination: str) -> None:
+    """Refuse a move by which a bucket would lose a restriction of its public access."""
+    if publication_of(bucket).blocks.restrict_public_buckets:
+        raise Conflict(f"a bucket with a public access block cannot move to {destination}; delete the block first")
+    if publication_of(bucket).publishers is Publishers.ADMINISTRATORS:  # a manager could move it back without that
+        raise Conflict(f"this bucket cannot move to {destination} until an administrator unsets its may-publish")
+
+
 def after_move(inode: Inode, destination: str, ancestors: Sequence[Inode]) -> Inode:
     """
     Return an entry without what a move ends: the ACLs at and below it, or the publication of a former bucket.
@@ -102,10 +110,7 @@ def after_move(inode: Inode, destination: str, ancestors: Sequence[Inode]) -> In
         return inode
     if not inode.is_directory:
         return with_attribute(inode, PUBLIC, None)
-    if publication_of(inode).blocks.restrict_public_buckets:
-        raise Conflict(f"a bucket with a public access block cannot move to {destination}; delete the block first")
-    if publication_of(inode).publishers is Publishers.ADMINISTRATORS:  # a manager could move it back without that
-        raise Conflict(f"this bucket cannot move to {destination} until an administrator unsets its may-publish")
+    check_publication_may_end(inode, destination)
     if any(publication_of(bucket).acl_token for bucket in ancestors[1:2]):
         inode = with_attribute(inode, ARRIVED, str(inode.generation))
     return with_attribute(inode, PUBLISHED_ATTRIBUTE, None)
