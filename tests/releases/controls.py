@@ -100,6 +100,7 @@ def _control_jobs(directory):
 def _control_commands(directory):
     adapters = import_module("callfs.daemon.layers.adapters")
     instrumented_store, file = adapters.instrumented_store, directory / "stall"
+    stalled = []  # Otherwise the garbage collector closes the waiting coroutines, which then release their locks.
 
     def stalling_store(store, *arguments):
         def apply(command):
@@ -109,7 +110,8 @@ def _control_commands(directory):
             if not any(re.match(pattern, repr(command)) for pattern in patterns):
                 return store.apply(command)
             (directory / f"stalled-{command.at}").touch()
-            return Deferred()
+            stalled.append(Deferred())
+            return stalled[-1]
 
         return instrumented_store(with_methods(store, IMetadataStore, apply=apply), *arguments)
 
