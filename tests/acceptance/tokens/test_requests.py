@@ -200,7 +200,7 @@ def test_other_options_are_refused(app):
         headers = {"Upload-Length": "0", "Upload-Metadata": tus.said({"path": new})}
         assert eve.request("POST", target, b"", headers).status in (400, 403)
     allowed = "Content-Type Content-Digest Repr-Digest OC-Checksum Content-MD5 X-Expected-Entity-Length If-Match"
-    allowed += " If-None-Match X-CallFS-Set-MTime Content-Range"
+    allowed += " If-None-Match X-CallFS-Set-MTime Content-Range X-CallFS-Lock"
     for name in {each.name for each in write_options.ALL} - set(allowed.split()):
         headers = {name.replace("Meta-", "Meta-Color"): "0600"}
         assert eve.put(new, headers=headers).status == tus.create(eve, 0, headers, path=new).status == 403, name

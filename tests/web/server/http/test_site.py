@@ -399,7 +399,7 @@ class AccessEventTests(SiteCase):
         assert (self.metrics.received, self.metrics.sent, self.metrics.in_flight) == (5, 5, 0)
 
     async def test_paths(self) -> None:
-        """Only attempted changes have a path in the log, even if their key is wrong."""
+        """Requests for an entry have its path in the log, even if their key is wrong."""
         await self.serve(hello)
         for method, target, headers in (
             ("GET", "/v1/files/x", KEY),
@@ -409,7 +409,7 @@ class AccessEventTests(SiteCase):
             ("DELETE", "/v1/files/x", KEY),
         ):
             await self.get(target, headers, method)
-        assert [event.get("path") for event in self.ended()] == [None, None, None, "/x", "/x"]
+        assert [event.get("path") for event in self.ended()] == ["/x", "/x", None, "/x", "/x"]
 
     async def test_labels_are_bounded(self) -> None:
         """An unknown method and an unknown URL don't become labels."""

@@ -15,6 +15,7 @@ from zope.interface import implementer
 from callfs.backends.interfaces import IVerifyingReader
 from callfs.backends.sidecars import CHUNK_BYTES, Checksums, ChunkHasher
 from callfs.model import ByteRange
+from callfs.runtime.deferreds import returns_deferred
 from callfs.runtime.tcp import buffered_bytes
 from callfs.runtime.tls_records import RecordLayer
 from callfs.runtime.transfer_memory import MIN_BUFFER_BYTES
@@ -57,6 +58,7 @@ class Reader(FileReader):
         super().__init__(stored, size=len(CONTENT))
         self.checksums, self._offsets = checksums, offsets
 
+    @returns_deferred
     async def read(self, offset, length):
         self._offsets.append(offset)
         return CONTENT[offset : offset + length]
