@@ -17,6 +17,7 @@ from callfs.metadata.commands import (
     SetDirectory,
 )
 from callfs.metadata.export.reader import ExportReader
+from callfs.metadata.history.lineage import FATES
 from callfs.model import Level
 from tests.fs import test_limited_rollback
 from tests.fs.limited_rollback import LAPTOP
@@ -99,6 +100,44 @@ class TestOldTrees(Publishing, IdentityCase):
         await self.filesystem.session(ADMIN).remove("/site", recursive=True, permanent=True)
         assert await self.versions("/site/f", BOB) == []
         assert (await self.history.restore(ALICE, "/site", second.version)).inode.mode == 0o700
+
+    async def test_they_stay_private_after_one_has_returned_and_is_destroyed(self):
+        await self.grant("/", "user:bob", Level.WRITE)
+        await self.put("/site/f", b"1")
+        for content in (b"2", b"3"):
+            await self.publish(f=content)
+        await self.chmod("/site", 0o700)
+        await self.remove("/site")
+        _, second, _ = await self.listed(ALICE, "/site", recursive=False)
+        await self.history.restore(ALICE, "/site", second.version)
+        await self.filesystem.session(ADMIN).remove("/site", recursive=True, permanent=True)
+        assert await self.versions("/site/f", BOB) == []
+
+    async def test_they_stay_private_after_a_private_source_is_destroyed(self):
+        await self.grant("/", "user:bob", Level.WRITE)
+        await self.put("/site/f", b"1")
+        await self.put("/new/f", b"2")
+        await self.chmod("/new", 0o700)
+        await self.publish()
+        await self.filesystem.session(ADMIN).remove("/site", recursive=True, permanent=True)
+        assert await self.versions("/site/f", BOB) == []
+
+    async def test_the_fates_of_a_private_directory_do_not_pile_up(self):
+        await self.share("/site", ALICE)
+        for _ in range(10):
+            await self.publish(f=b"1")
+        assert len(await FATES.read_page(self.store)) == 1
+
+    async def test_drafts_stay_private_after_their_tree_is_purged(self):
+        await self.grant("/", "user:bob", Level.WRITE)
+        await self.share("/site", ALICE)
+        await self.put("/new/draft")
+        await self.remove("/new/draft")
+        for content in (b"1", b"2"):
+            await self.publish(f=content)
+        first, _ = await self.listed(ADMIN, "/site", recursive=False)
+        await self.purge(first)
+        assert await self.paths(BOB, "/new") == []
 
     async def purge(self, item):
         at = await self.moment()

@@ -252,7 +252,8 @@ def _with_readers_of_series(lookups: Lookups, directory: Inode) -> Inode:
         grants = (successor.headers or {}).get(ACCESS_ATTRIBUTE)
         return with_attribute(replace(directory, mode=mode, owner=successor.owner), ACCESS_ATTRIBUTE, grants)
     series = FATES.get(lookups, series_id)
-    last = None if series is None else FATES.get(lookups, series.value.inode_id)
+    # The last directory has a fate of its own if its mode has changed since it joined.
+    last = None if series is None else FATES.get(lookups, series.value.inode_id) or series
     if last is None or last.value.private_to is None:
         return directory
     return replace(directory, mode=closed(directory.mode), owner=last.value.private_to)

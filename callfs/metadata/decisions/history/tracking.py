@@ -113,6 +113,11 @@ def track_privacy(facts: Facts, old: Inode, new: Inode, ancestors: Sequence[Inod
     """Return the effects that remember whether an inode with history is closed."""
     if not (old.mode ^ new.mode) & OTHERS_MAY_READ:
         return ()
+    return record_privacy(facts, new, ancestors)
+
+
+def record_privacy(facts: Facts, new: Inode, ancestors: Sequence[Inode]) -> Sequence[Effect]:
+    """Like :func:`track_privacy`, whether or not the mode has changed."""
     has_history = (
         (versioning_of(ancestors) is not None and not new.is_directory)
         or FATES.get(facts, document_id(new)) is not None

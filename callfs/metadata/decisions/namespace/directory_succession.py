@@ -21,7 +21,6 @@ from callfs.metadata.commands import Move
 from callfs.metadata.decisions.effects import Effect, RemoveLink
 from callfs.metadata.decisions.facts import Facts
 from callfs.metadata.decisions.history.protection import check_not_protected
-from callfs.metadata.decisions.history.tracking import record_fate
 from callfs.metadata.decisions.namespace.expiry import unindex_expiry
 from callfs.metadata.decisions.namespace.grants import index, unindex
 from callfs.metadata.decisions.namespace.policies import index_child_quota
@@ -152,9 +151,7 @@ def succeed_directory(
     effects += _pass_records(facts, at, source, replaced, successor)
     series_id = _series_id(facts, replaced, at)
     successor = with_membership(successor, Membership(series_id, at, source.path))
-    effects += FATES.put(series_id, Fate(successor.id, None, (successor.path,)))
-    if is_private(successor.mode):
-        effects += record_fate(successor.id, successor, ancestors)
+    effects += FATES.put(series_id, _fate(successor, successor.path))
     return successor, with_attribute(replaced, OUTDATED, series_id), effects
 
 
@@ -171,12 +168,18 @@ def take_back_settings(facts: Facts, at: int, restored: Inode, item: Inode) -> t
     outdated = with_attribute(item, OUTDATED, series.series_id)
     for name in names_with(Trait.NOT_IN_OUTDATED):
         outdated = with_attribute(outdated, name, None)
+    fate = _fate(head, retained_of(item).path)
     return replace(head, owner=restored.owner), [
         *moved_links(facts.links_of(item.id), head),
         *_pass_records(facts, at, restored, item, head),
-        *FATES.put(series.series_id, Fate(head.id, None, (retained_of(item).path,))),
+        *FATES.put(series.series_id, fate),
+        *FATES.put(head.id, fate),  # an earlier one would take precedence
         *change_retained(item, outdated),
     ]
+
+
+def _fate(newest: Inode, path: str) -> Fate:
+    return Fate(newest.id, newest.owner if is_private(newest.mode) else None, (path,))
 
 
 def _pass_locks(facts: Facts, source: Inode, replaced: Inode, successor: Inode) -> tuple[Inode, list[Effect]]:

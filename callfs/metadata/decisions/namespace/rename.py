@@ -41,6 +41,7 @@ from callfs.metadata.decisions.history.protection import (
 from callfs.metadata.decisions.history.retention import retain_entry
 from callfs.metadata.decisions.history.tracking import (
     as_moved,
+    record_privacy,
     trace_departure,
     track_move,
     track_privacy,
@@ -162,9 +163,14 @@ def _replace_directory(command: Move, access: Access, lookup: PathLookup, facts:
     lineage = msgspec.structs.replace(lineage, stay=Stay(at, stay_of(replaced).document_since))
     moved, departure = _depart(command, with_lineage(moved, lineage), access.chain, facts)
     moved, goal_effects = moved_goals(facts, moved, access.chain, lookup.chain, at)
+    privacy: Sequence[Effect] = ()
+    if is_private(moved.mode):  # so is the history that the source has brought along
+        closed = msgspec.structs.replace(inode, mode=moved.mode, owner=moved.owner)
+        privacy = record_privacy(facts, closed, ancestors)
     effects = (
         *charges,
         *inheriting,
+        *privacy,
         *_replacement_effects(command, moved, (*lookup.ancestors, outdated), facts, Kind.REPLACED),
         TouchDirectory(lookup.nearest_ancestor.id, at),
         *_arrival_effects(command, inode, moved, ancestors, lookup, facts, goal_effects),
