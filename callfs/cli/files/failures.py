@@ -34,6 +34,7 @@ from callfs.client import (
     OutcomeUnknown,
     PermissionDenied,
     PreconditionFailed,
+    ResourceLocked,
     ServiceUnavailable,
     Unavailable,
 )
@@ -54,6 +55,7 @@ _STATUSES: tuple[tuple[type[Exception], int], ...] = (
     (Conflict, 5),
     (PreconditionFailed, 5),
     (LockLost, 5),
+    (ResourceLocked, 5),
     (FileExistsError, 5),
     (ContentChanged, 5),
     (ConnectionFailed, 6),

@@ -5,7 +5,7 @@ import os
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import Any
 
 import click
@@ -294,6 +294,8 @@ def put(
             raise UsageFailure("--exclude and --dry-run cannot be combined with the SOURCE '-'")
         names = {_canonical_source(Path(source)): source for source in sources}
         check_unique_names(path.name for path in names)
+        if if_private is not None:
+            _check_above(if_private, remote.path, target_is_directory)
         if len(names) > 1:
             remote = RemotePath(remote.server, _as_directory(remote.path))
         options = SyncOptions(
@@ -359,6 +361,13 @@ def _check_conditions(
         raise UsageFailure("--if-match applies to one file; give a single file as SOURCE")
     if if_private is not None and has_directory:
         raise UsageFailure("--if-private applies to files; to upload a directory privately, use --private")
+
+
+def _check_above(directory: str, target: str, target_is_directory: bool) -> None:
+    """Reject an ``--if-private`` directory that would not contain the uploaded files."""
+    parent = PurePosixPath("/", target) if target_is_directory else PurePosixPath("/", target).parent
+    if not parent.is_relative_to(PurePosixPath("/", directory)):
+        raise UsageFailure(f"{directory} is not above {target}; --if-private needs a directory above the files")
 
 
 def check_not_empty(*paths: str) -> None:

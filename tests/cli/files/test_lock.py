@@ -145,3 +145,19 @@ def test_conditions_of_put(run, files, folder, home):
     run("put", "--if-private", f"{home}/private", "a", f"{home}/private/")
     for arguments in (("--if-match", "", "a"), ("--if-match", etag, "."), ("--if-private", home, ".")):
         run("put", *arguments, home, status=2)
+
+
+@pytest.mark.parametrize("source", ["a", "-"])
+def test_if_private_must_name_a_directory_above_the_upload(run, files, folder, home, source):
+    (folder / "a").write_text("a")
+    files.mkdir(f"{home}/private", private=True)
+    for directory in (f"{home}/priv", f"{home}/private/a", f"{home}/other"):
+        refusal = run("put", "--if-private", directory, source, f"{home}/private/a", status=2)
+        assert f"{directory} is not above {home}/private/a" in refusal.stderr
+
+
+def test_a_locked_file_is_a_conflict_and_no_outage(run, files, folder, film):
+    (folder / "a").write_text("a")
+    with files.lock(film, ttl_seconds=3600):
+        for arguments in (("put", "a", film), ("put", "-", film), ("rm", film), ("mv", film, f"{film}2")):
+            assert "is locked by" in run(*arguments, status=5).stderr
