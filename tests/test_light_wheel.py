@@ -105,6 +105,7 @@ SESSION = """
 2 list | Did you mean
 3 cat /d/missing | missing
 0 mkdir /erased
+0 lock --create /erased/lock -- /bin/echo held | held
 0 erase /erased --yes | /erased
 """
 """Each line has an exit status, the arguments, and optionally a part of the output."""

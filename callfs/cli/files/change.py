@@ -186,7 +186,7 @@ def mv(sources: tuple[str, ...], target: str | None, force: bool, is_name: bool,
             raise UsageFailure("--replace-directory needs -T, which makes TARGET the directory to replace")
         if is_name and len(sources) > 1:
             raise UsageFailure("-T takes one source, because TARGET is its new name")
-        exists_hint = f"{FORCE_HINT}, or --replace-directory to replace a directory" if is_name else FORCE_HINT
+        exists_hint = f"{FORCE_HINT}, or --replace-directory if both are directories" if is_name else FORCE_HINT
         servers = Servers()
         pairs = _pairs(servers, sources, require_target("mv", sources, target, "/archive/"), failures, is_name)
 

@@ -276,6 +276,8 @@ def put(
             raise UsageFailure("--private cannot be combined with --default-modes")
         remote = parse(target)
         _check_conditions(sources, no_overwrite, if_match, if_private)
+        if dry_run and (no_overwrite or if_match is not None or if_private is not None):
+            raise UsageFailure("--dry-run cannot be combined with a condition, which only an upload can check")
         if if_match is not None and if_match != "*" and '"' not in if_match:
             if_match = f'"{if_match}"'  # a shell removes the quotes of a pasted tag
         servers = Servers()

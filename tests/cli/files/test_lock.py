@@ -145,6 +145,8 @@ def test_conditions_of_put(run, files, folder, home):
     run("put", "--if-private", f"{home}/private", "a", f"{home}/private/")
     for arguments in (("--if-match", "", "a"), ("--if-match", etag, "."), ("--if-private", home, ".")):
         run("put", *arguments, home, status=2)
+    for condition in (("--no-overwrite",), ("--if-match", etag), ("--if-private", home)):
+        assert "--dry-run" in run("put", "-n", *condition, "a", f"{home}/a", status=2).stderr
 
 
 @pytest.mark.parametrize("source", ["a", "-"])
