@@ -7,6 +7,7 @@ from callfs.fs.history import service
 from callfs.fs.history_items import ItemReader
 from callfs.fs.listing import list_page
 from callfs.fs.types import MoveRequest
+from callfs.jobs.maintenance.lineages import delete_unused_lineages
 from callfs.metadata.commands import (
     AttributeChanges,
     BeginImport,
@@ -15,9 +16,11 @@ from callfs.metadata.commands import (
     Purge,
     PurgeReason,
     SetDirectory,
+    WriteRecords,
 )
 from callfs.metadata.export.reader import ExportReader
 from callfs.metadata.history.lineage import FATES
+from callfs.metadata.history.traces import TRACES
 from callfs.model import Level
 from tests.fs import test_limited_rollback
 from tests.fs.limited_rollback import LAPTOP
@@ -121,6 +124,32 @@ class TestOldTrees(Publishing, IdentityCase):
         await self.publish()
         await self.filesystem.session(ADMIN).remove("/site", recursive=True, permanent=True)
         assert await self.versions("/site/f", BOB) == []
+
+    async def check_privacy_outlasts_the_newest_tree(self, closes_last):
+        await self.grant("/", "user:bob", Level.WRITE)
+        await self.put("/site/f", b"1")
+        await self.publish(f=b"2")
+        await self.filesystem.session(ALICE).move(MoveRequest(source="/site", destination="/www"))
+        if not closes_last:
+            await self.chmod("/www", 0o700)
+        await self.publish(destination="/www", f=b"3")
+        if closes_last:
+            await self.chmod("/www", 0o700)
+        await self.filesystem.session(ADMIN).remove("/www", recursive=True, permanent=True)
+        # As if everything but the oldest tree had been purged, with its traces.
+        for item in await self.listed(ADMIN, "/www", recursive=False):
+            await self.purge(item)
+        traces = [each.delete() for each in await TRACES.read_page(self.store)]
+        await self.store.apply(WriteRecords(at=self.now(), lock="test", writes=tuple(traces)))
+        await delete_unused_lineages(self.store, self.now, lambda: False)
+        assert await self.versions("/site/f", ALICE) == [b"1"]
+        assert await self.versions("/site/f", BOB) == []
+
+    async def test_privacy_outlasts_the_newest_tree_at_another_path(self):
+        await self.check_privacy_outlasts_the_newest_tree(closes_last=False)
+
+    async def test_later_privacy_outlasts_the_newest_tree_at_another_path(self):
+        await self.check_privacy_outlasts_the_newest_tree(closes_last=True)
 
     async def test_the_fates_of_a_private_directory_do_not_pile_up(self):
         await self.share("/site", ALICE)

@@ -1,6 +1,6 @@
 """Deletes the records by which the history follows files, once there is no history left to follow."""
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Set
 from contextlib import suppress
 
 from callfs import paths
@@ -19,11 +19,13 @@ async def delete_unused_lineages(
 ) -> None:
     """Delete the unused arrivals and fates. All nodes may do so concurrently."""
 
-    async def sweep[V](kind: RecordKind[V], is_used: Callable[[V], Awaitable[bool]]) -> None:
+    async def sweep[V](
+        kind: RecordKind[V], is_used: Callable[[V], Awaitable[bool]], kept: Set[str] = frozenset()
+    ) -> None:
         async for record in kind.read_all(metadata):
             if stopping():
                 return
-            if not await is_used(record.value):
+            if record.name not in kept and not await is_used(record.value):
                 with suppress(Conflict):  # it has just been written again, or another node has deleted it
                     await metadata.apply(WriteRecords(at=now(), lock=kind.prefix, writes=(record.delete(),)))
 
@@ -37,7 +39,9 @@ async def delete_unused_lineages(
         return await _has_history(metadata, fate.paths)
 
     await sweep(ARRIVALS, lambda arrival: _has_history(metadata, arrival[:1], or_arrivals=True))
-    await sweep(FATES, is_fate_used)
+    # A series of directories takes its privacy from the fate of its last one, which must therefore outlast it.
+    named = {each.value.inode_id async for each in FATES.read_all(metadata) if each.name != each.value.inode_id}
+    await sweep(FATES, is_fate_used, named)
 
 
 async def _has_history(metadata: IMetadataStore, candidates: Iterable[str], or_arrivals: bool = False) -> bool:

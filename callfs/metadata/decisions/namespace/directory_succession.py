@@ -32,7 +32,7 @@ from callfs.metadata.decisions.tree.publishing import check_publication_may_end
 from callfs.metadata.decisions.tree.write_locks import end_locks
 from callfs.metadata.history.expiry import own_expiry
 from callfs.metadata.history.items import retained_of
-from callfs.metadata.history.lineage import FATES, Fate
+from callfs.metadata.history.lineage import FATES, Fate, newest_paths
 from callfs.metadata.history.reader_periods import with_reader_periods
 from callfs.metadata.history.series import Membership, membership_of, with_membership
 from callfs.metadata.quotas import has_child_quota
@@ -151,7 +151,7 @@ def succeed_directory(
     effects += _pass_records(facts, at, source, replaced, successor)
     series_id = _series_id(facts, replaced, at)
     successor = with_membership(successor, Membership(series_id, at, source.path))
-    effects += FATES.put(series_id, _fate(successor, successor.path))
+    effects += FATES.put(series_id, _fate(facts, series_id, successor, successor.path))
     return successor, with_attribute(replaced, OUTDATED, series_id), effects
 
 
@@ -168,7 +168,7 @@ def take_back_settings(facts: Facts, at: int, restored: Inode, item: Inode) -> t
     outdated = with_attribute(item, OUTDATED, series.series_id)
     for name in names_with(Trait.NOT_IN_OUTDATED):
         outdated = with_attribute(outdated, name, None)
-    fate = _fate(head, retained_of(item).path)
+    fate = _fate(facts, series.series_id, head, retained_of(item).path)
     return replace(head, owner=restored.owner), [
         *moved_links(facts.links_of(item.id), head),
         *_pass_records(facts, at, restored, item, head),
@@ -178,8 +178,11 @@ def take_back_settings(facts: Facts, at: int, restored: Inode, item: Inode) -> t
     ]
 
 
-def _fate(newest: Inode, path: str) -> Fate:
-    return Fate(newest.id, newest.owner if is_private(newest.mode) else None, (path,))
+def _fate(facts: Facts, series_id: str, newest: Inode, path: str) -> Fate:
+    """Return the fate of a series. It lasts while any path at which a directory was replaced has history."""
+    earlier = FATES.get(facts, series_id)
+    used = newest_paths((*(() if earlier is None else earlier.value.paths), path))
+    return Fate(newest.id, newest.owner if is_private(newest.mode) else None, used)
 
 
 def _pass_locks(facts: Facts, source: Inode, replaced: Inode, successor: Inode) -> tuple[Inode, list[Effect]]:
