@@ -1,6 +1,7 @@
 """Uploads through a link in several requests."""
 
 import json
+import sqlite3
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
@@ -12,7 +13,8 @@ from callfs.fs.links.use import CLAIM_SECONDS
 from tests.acceptance.test_crash import SIGKILLED, start_failing
 from tests.support import tus
 from tests.support.cluster import at_once, running_cluster
-from tests.support.waiting import eventually
+from tests.support.full_node import wait_for_gauge
+from tests.support.waiting import eventually, pace, stays
 
 
 def new_link(client, path, **terms):
@@ -160,10 +162,31 @@ def test_a_new_directory_is_one_use(alice, nobody, home):
     alice.stored(f"{home}/file", b"mine")
     assert nobody.request("PUT", f"{link}/a/", b"x").status == 400
     assert nobody.request("PUT", f"{link}/a/", b"", {"If-None-Match": "*"}).status == 400
+    assert nobody.request("PUT", f"{link}/a/?rename=true", b"").status == 400
     assert nobody.request("PUT", f"{link}/file/", b"").status == 409
     assert [nobody.request("PUT", f"{link}/{name}/", b"").json()["remaining"] for name in "aab"] == [1, 1, 0]
     assert nobody.request("PUT", f"{link}/c/", b"").status == 410
     assert alice.names(home) == ["a", "b", "file"]
+
+
+@pytest.mark.parametrize("query", ["", f"?upload={'a' * 16}"])
+def test_a_file_is_a_use_although_its_visitor_disconnects_during_the_commit(start_daemon, query):
+    node = start_daemon({"server": {"workers": 2}})
+    wait_for_gauge(node, "callfs_workers", 2)
+    with closing(node.client("alice")) as alice, closing(node.client(None)) as visitor:
+        link = new_link(alice, alice.made("/inbox"), max_uses=1)
+        with visitor.connect() as wire, closing(sqlite3.connect(node.database, isolation_level=None)) as database:
+            wire.send_request("PUT", f"{link}/first{query}", {"Content-Length": "1", "Expect": "100-continue"})
+            assert wire.read_head().status == 100  # the use is claimed
+            database.execute("BEGIN IMMEDIATE")
+            wire.send(b"x")
+            pace(1)
+            wire.reset()
+            pace(0.5)
+            database.execute("ROLLBACK")
+        eventually(lambda: alice.names("/inbox"))
+        assert stays(lambda: visitor.request("PUT", f"{link}/second", b"").status in (410, 429), for_seconds=1)
+        assert alice.names("/inbox") == ["first"]
 
 
 def test_a_throttled_repetition_stores_one_file(start_daemon):

@@ -116,7 +116,8 @@ class LinkUploadResource:
         with masked_errors(request):
             found = await self.admit(request)
             if request.directory_expected:
-                return await self._with_remaining(request, found, await self._create_directory(request, found))
+                created = await self._filesystem.run_to_end(self._create_directory(request, found))
+                return await self._with_remaining(request, found, created)
             source = write_options.source_of(request, self._max_upload_bytes)
             if (upload := request.query("upload")) is None:
                 return await self.publish(request, found, source)
@@ -128,7 +129,8 @@ class LinkUploadResource:
         """Create a directory. It counts as a use, so that a limited link cannot add any number of entries."""
         if request.path == paths.ROOT or not await has_empty_body(request):
             raise BadRequest(_NAME_REQUIRED)
-        if (name := first_option(request)) is not None:
+        given = (each.name for each in (RENAME, _ONCE) if each.name in request.parameters)
+        if (name := first_option(request) or next(given, None)) is not None:
             raise BadRequest(f"{name} does not apply to a directory")
         check_unused(found)
         spec, path = self.target_of(request, found)
@@ -223,7 +225,10 @@ class LinkUploadResource:
 
         :param single: makes the write, if the request can be repeated.
         """
-        return await repeat_after_wait(partial(self._publish, request, found, source, single))
+        # A commit outlasts a disconnect, and its use must still be counted.
+        return await self._filesystem.run_to_end(
+            repeat_after_wait(partial(self._publish, request, found, source, single))
+        )
 
     async def _publish(
         self, request: Request, found: FoundLink, source: Source, single: SingleWrite | None
