@@ -7,7 +7,7 @@ all its descendants, because a shell that ends would leave them running.
 
 import os
 import signal
-import subprocess
+import subprocess  # nosec B404
 import sys
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -62,7 +62,7 @@ class Child:
         self._is_started = True
         try:
             # The command gets the descriptors that this process has inherited, as with flock.
-            process = subprocess.Popen(self._command, env=environ, close_fds=False)
+            process = subprocess.Popen(self._command, env=environ, close_fds=False)  # nosec B603
         except OSError as error:
             note(f"cannot run {self._command[0]}: {error.strerror}")
             return 127 if isinstance(error, FileNotFoundError) else 126
@@ -91,7 +91,8 @@ def _is_in_foreground() -> bool:
 def _stop(process: subprocess.Popen[bytes]) -> None:
     """End a process and its descendants, by force if they take too long."""
     if sys.platform == "win32":
-        subprocess.run(["taskkill", "/T", "/F", "/PID", str(process.pid)], capture_output=True, check=False)
+        command = ["taskkill", "/T", "/F", "/PID", str(process.pid)]
+        subprocess.run(command, capture_output=True, check=False)  # nosec B603
         process.kill()
     else:
         running, deadline = _with_descendants({process.pid}), time.monotonic() + GRACE_SECONDS
@@ -131,6 +132,6 @@ def _parents() -> dict[int, int]:
     else:
         with suppress(OSError):
             command = ["/bin/ps", "-A", "-o", "pid=", "-o", "state=", "-o", "ppid="]
-            listing = subprocess.run(command, capture_output=True, check=False).stdout
+            listing = subprocess.run(command, capture_output=True, check=False).stdout  # nosec B603
             rows = [line.split() for line in listing.splitlines()]
     return {int(row[0]): int(row[2]) for row in rows if len(row) == 3 and not row[1].startswith(b"Z")}
