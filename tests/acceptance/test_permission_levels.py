@@ -256,7 +256,8 @@ def test_a_private_entry_blocks_a_grant_but_can_be_removed(connect, alice, share
         return file, f"{shared}/{number}/directory"
 
     file, directory = private_entries("kept")
-    changes = {name: EVERYTHING[name] for name in ("chmod", "PROPPATCH", "LOCK", "SFTP chmod", "SFTP set times")}
+    in_place = "chmod", "PROPPATCH", "LOCK", "take a lock", "SFTP chmod", "SFTP set times"
+    changes = {name: EVERYTHING[name] for name in in_place}
     writes = {name: each for name, each in CHANGE_FILE.items() if "move" not in name.lower()}
     for path, operations in (
         (file, READ_FILE | writes | changes | CHANGE_OPEN_FILE),

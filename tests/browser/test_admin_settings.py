@@ -66,7 +66,7 @@ def test_a_storage_change_is_estimated_first(blank, start_daemon, request):
         alice.stored(f"{home}/small/{number}", bytes(10))
     sign_in(blank, daemon.origin, daemon.keys["carol"], f"admin/policies{home}")
     expect(blank.locator(".admin-part h2:visible")).to_have_text(
-        ["History", "Quota", "Quota of each subfolder", "Access", "Publishing"]
+        ["History", "Expiry", "Quota", "Quota of each subfolder", "Access", "Publishing"]
     )
     assert "zone" not in blank.locator("main").inner_text().lower()
     blank.get_by_text("Storage on more nodes").click()

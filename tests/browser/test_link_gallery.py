@@ -228,7 +228,7 @@ def test_the_viewer_says_that_access_has_ended(blank, url, alice, carol, album, 
         assert alice.request("DELETE", f"/v1/links/{link['id']}").status == 204
     tile(blank, name).click()
     notice = blank.locator("#viewer-notice")
-    expect(notice).to_contain_text("no longer public" if "/public/" in url else "may have been revoked")
+    expect(notice).to_contain_text("is not public" if "/public/" in url else "may have been revoked")
     expect(notice.get_by_role("link")).to_have_count(0)
     if "/public/" not in url:
         shown = notice.inner_text()

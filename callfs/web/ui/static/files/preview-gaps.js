@@ -11,7 +11,6 @@ const NO_SOUND = "This browser finds no sound that it can play in this video.";
 const INCOMPLETE = "This picture seems to be damaged, so a part of it may be missing.";
 const FIRST_PAGE = "If this file has several pages, this is only the first.";
 const STAND_IN = "This browser cannot show the original, so this is a still preview.";
-const NOT_PUBLIC = "This file has been moved or deleted, or is no longer public.";
 const UNREACHABLE = "Cannot reach the server.";
 
 // Chromium reports its decoded audio with a delay.
@@ -83,7 +82,7 @@ async function refusalOf(source) {
     const page = new DOMParser().parseFromString(markup, "text/html");
     const advice = page.querySelector("h1 + .quiet");
     if (advice) return `${page.title}. ${advice.textContent}`;
-    return response.status === 404 ? NOT_PUBLIC : `The server returned status ${response.status}. Try again later.`;
+    return `The server returned status ${response.status}. Try again later.`;
   } catch {
     return UNREACHABLE;
   }
