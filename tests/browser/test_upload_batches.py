@@ -175,7 +175,7 @@ def test_changed_sources_fail_by_name(gated, admin, home, card):
     expect(panel(gated)).to_contain_text(re.compile("2 uploads failed.*2 files: Changed.*00[12].jpg.*00[12].jpg"))
     assert_accessible(gated)
     choose_again(gated, card)
-    button(dialog(gated), "Continue").click()
+    button(dialog(gated), "Upload the changed file").click()
     expect(panel(gated)).to_contain_text(re.compile("1 upload failed.*No longer in the chosen folder.*002.jpg"))
     assert tree(admin, f"{home}/card") == contents(card)
     button(panel(gated), "Close").click()

@@ -58,8 +58,9 @@ class Session:
             choose_again(self.page, self.card)
         wait_for(self.page, lambda: before.evaluate("(element) => !element.isConnected"))
         # The panel is busy while it asks about edited files.
-        question = button(dialog(self.page), "Continue")
-        wait_for(self.page, lambda: question.count() or "Reading" not in self.page.evaluate(_STATE)[0])
+        question = dialog(self.page).get_by_role("button", name="Upload the changed file")
+        busy = "Reading", "Waiting for your answer"
+        wait_for(self.page, lambda: question.count() or not self.page.evaluate(_STATE)[0].startswith(busy))
         if question.count():
             question.click()
 

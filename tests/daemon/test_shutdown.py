@@ -70,6 +70,7 @@ class TestTakingDown(SynchronousTestCase):
             transfers=SimpleNamespace(stop=self.step("transfers"), abort=self.step("transfers cut")),
             filesystem=SimpleNamespace(
                 changes=SimpleNamespace(stop=self.step("feed")),
+                leases=SimpleNamespace(stop=self.step("leases")),
                 copies=SimpleNamespace(stop=self.step("copies")),
                 wait_for_background_tasks=uploads,
                 shared_uploads=SimpleNamespace(stop_appending=lambda: None),
@@ -100,7 +101,7 @@ class TestTakingDown(SynchronousTestCase):
     def test_nothing_hangs(self) -> None:
         """Everything ends in the order of who needs whom, nothing is cut, and no timer stays."""
         self.successResultOf(self.begin())
-        listeners = ("processes", "site", "webhooks", "feed", "transfers", "metrics site")
+        listeners = ("processes", "site", "webhooks", "feed", "leases", "transfers", "metrics site")
         before = (*listeners, "thumbnails", "copies", "settled", "unfinished uploads", "read cache")
         care = ("presence", "scrubber", "reconciler", "janitor")
         assert tuple(self.done) == (

@@ -19,6 +19,7 @@ from callfs.jobs.redundancy.status import read_status
 from callfs.metadata.commands import (
     CreateFile,
     MarkDamaged,
+    Move,
     PutFile,
     Relocate,
     RepairInline,
@@ -168,7 +169,11 @@ class Properties:
         if isinstance(command, MarkDamaged) and self.check_marks is not None:
             await self.check_marks(command)
         self._polled.clear()
+        is_replacing = isinstance(command, Move) and command.replace_directory
+        replaced = await self._store.get(command.destination) if is_replacing else None
         result = await self._store.apply(command)
+        if replaced is not None:  # the destination keeps its policy
+            self._policies[result.inode.id] = self._own_policy(replaced)
         self.goal_updates += isinstance(command, UpdateGoal)
         if isinstance(command, SetDirectory):
             kept = {name: value for name, value in self._own_policy(result).items() if name not in command.unset}

@@ -46,6 +46,7 @@ def is_running(pid):
     return False
 
 
+@pytest.mark.tools
 def test_exit_statuses(run, files, home, film):
     run("lock", film, "--", "sh", "-c", "exit 42", status=42)
     run("lock", film, "--", "sh", "-c", "kill -9 $$", status=137)
@@ -106,6 +107,7 @@ def test_a_loss_stops_the_descendants(start, alice, film):
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
+@pytest.mark.tools
 def test_a_signal_reaches_the_command_and_frees_the_lock(start, run, film, number):
     process = start(film, script="sleep 600 & echo $!; wait")
     pid = process.stdout.readline().strip()
