@@ -83,6 +83,11 @@ class _SteadyTime:
             self._steps.append((steady, step))
         self.has_stepped_back |= step <= -_MIN_STEP
 
+    def resume(self, skew: int) -> None:
+        """Treat a takeover as a step, because this clock may be ahead of the one that has filled the queue."""
+        if skew:
+            self._steps.append((microseconds(self._context.clock.seconds()), skew))
+
     def reached(self, period: int) -> int:
         """Return the time against which to measure a period."""
         now, earliest = self._context.now(), self._context.earliest()
@@ -223,6 +228,7 @@ class ExpiringFilesJob(PeriodicService):
         if self._cursor is None and (stored := await _CURSORS.read(metadata, _CURSOR)) is not None:
             self._cursor = Cursor.parse(stored.value)
             self._saved_position = self._cursor.position
+            self._time.resume(self._skew)
         entries = None
         if self._cursor is not None and not self._time.has_stepped_back:
             with suppress(CursorExpired):

@@ -274,6 +274,14 @@ class TestPeriod(ExpiryCase):
         self.restart()
         assert await self.after(10 * PERIOD) == ["sub", "sub/f"]
 
+    async def test_a_takeover_by_a_node_whose_clock_is_ahead(self):
+        await self.store.apply(RegisterInstance(at=0, instance_id="other", root_id=None, api_endpoint=""))
+        await self.after(100)
+        self.step = 50
+        self.restart()
+        assert await self.after(PERIOD - 101) == ["sub", "sub/f"]
+        assert await self.after(60) == []
+
     async def test_a_write_on_a_node_whose_clock_is_behind(self):
         await self.after(100)
         behind = self.make_filesystem(now=lambda: self.now() - 50 * SECOND)
