@@ -66,10 +66,17 @@ class LocalStagedBlob:
 
     def write(self, data: bytes) -> Deferred[None]:
         """See :meth:`IStagedBlob.write`. A write error is reported by the next call."""
-        if self._buffered_bytes + len(data) < self._flush_bytes() and self._failure is None and not self._closed:
+        if self._buffered_bytes + len(data) < self._threshold() and self._failure is None and not self._closed:
             self._buffer(data)
             return succeed(None)
         return self._write(data)
+
+    def _threshold(self) -> int:
+        """Return the amount of buffered data at which a job starts to write."""
+        flush_bytes = self._flush_bytes()
+        if 0 < self._file.declared_size <= FLUSH_BYTES <= 2 * flush_bytes:
+            return FLUSH_BYTES + 1  # the blob fits in the memory of its two buffers, so the commit writes all of it
+        return flush_bytes
 
     @returns_deferred
     async def append_file(self, descriptor: int, checksums: Checksums, sha256: bytes | None = None) -> int:

@@ -430,7 +430,7 @@ class Write:
         if self._rewrites == _MAX_REWRITES:
             raise Conflict(f"{self._publisher.path} is being relocated too frequently to be written; retry later")
         self._rewrites += 1
-        self._source = replace(self._source, body=body)
+        self._source = replace(self._source, body=body, check=None)  # the content has passed it
         chain = await self.context.metadata.get_chain(self._publisher.path)
         plan = await plan_blob(self.context, self._publisher.path, chain, self._placement_request(), may_code)
         return await self._store_as(plan)
@@ -438,19 +438,20 @@ class Write:
     # Step 4: verify.
 
     def _start_hashing(self) -> tuple[Hasher, ...]:
-        """Return new hashers for the digests to verify or store, except SHA-256, which every backend computes."""
+        """Return the hashers for the digests to verify or store, except SHA-256, which every backend computes."""
         names = [digest.algorithm for digest in self._publisher.spec.digests if digest.algorithm != "sha256"]
         if self._publisher.spec.stores_checksums:
             names += _CHECKSUM_ALGORITHMS
         self._hashers = {name: hashlib.new(name, usedforsecurity=False) for name in names}
-        return tuple(self._hashers.values())
+        check = self._source.check
+        return tuple(self._hashers.values()) if check is None else (*self._hashers.values(), check)
 
     def _hash(self, data: bytes) -> None:
         """Check the size of a complete body, and compute its digests."""
         self._check_size(len(data))
         if needs_crc(len(data)):
             self._content_crc = crc32(data, 0)
-        if self._publisher.spec.digests or self._publisher.spec.stores_checksums:
+        if self._publisher.spec.digests or self._publisher.spec.stores_checksums or self._source.check:
             for hasher in self._start_hashing():
                 hasher.update(data)
         self.context.failpoint("write.body_complete")
@@ -463,6 +464,8 @@ class Write:
     def _verify(self, blob: BlobRef, size: int) -> None:
         if blob.size != size:
             raise InternalError(f"{size} bytes were received, but {blob.size} were stored")
+        if self._source.check is not None:
+            self._source.check.verify()
         for digest in self._publisher.spec.digests:
             hasher = self._hashers.get(digest.algorithm)
             if digest.value != (blob.sha256 if hasher is None else hasher.digest()):

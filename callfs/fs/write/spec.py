@@ -2,9 +2,11 @@
 
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
+from typing import Protocol
 
 import msgspec
 
+from callfs.backends.interfaces import Hasher
 from callfs.metadata.commands import Written
 from callfs.model import NO_PRECONDITIONS, Inode, Preconditions
 from callfs.sharing import Intent, is_private
@@ -84,6 +86,13 @@ def readers_outcome(mode: int, was_closed: bool) -> str:
     return "private" if is_private(mode) else "directory"
 
 
+class BodyCheck(Hasher, Protocol):
+    """A hasher that compares a body with what its sender has declared."""
+
+    def verify(self) -> None:
+        """Raise an error if the complete body does not match."""
+
+
 class Source(msgspec.Struct, frozen=True):
     """
     The content of a write.
@@ -96,6 +105,8 @@ class Source(msgspec.Struct, frozen=True):
     :param may_collect: whether a small body may be read before its copies are staged. This is false for a client
         that waits to hear of a full disk or a missing node before it sends the body.
     :param may_wait: whether the write may wait for memory, or be refused for lack of it.
+    :param check: a check that must pass before anything is published. The jobs that store the body feed it, which
+        saves a job for each chunk. It gets the body once, so the body must be an iterator.
     """
 
     body: bytes | AsyncIterator[bytes]
@@ -104,6 +115,7 @@ class Source(msgspec.Struct, frozen=True):
     final_headers: Callable[[], dict[str, str]] | None = None
     may_collect: bool = False
     may_wait: bool = True
+    check: BodyCheck | None = None
 
     def chunks(self) -> AsyncIterator[bytes]:
         """Return an iterator over the body in non-empty chunks."""

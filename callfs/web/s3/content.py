@@ -20,6 +20,12 @@ from callfs.web.s3.request import Payload, S3Request
 MAX_PUT_BYTES = 5 * 1024**3
 SMALL_BYTES = 64 * 1024
 
+_MAX_JOINTLY_HASHED_BYTES = 16 * 1024**2
+"""
+The largest object that is hashed by the jobs that store it, as all parts are. Clients send many of those at once.
+A larger object tends to arrive alone, and is faster if its MD5 has a core to itself.
+"""
+
 
 class _ExpectedChecksum(ExpectedDigest):
     """The digest in a checksum header, whose mismatch has another code than that of the payload hash."""
@@ -61,9 +67,8 @@ class Digests:
     def verify(self) -> None:
         """Check the complete content against what was declared for it."""
 
-    @property
-    def md5(self) -> bytes:
-        """The MD5 of the content."""
+    def digest(self) -> bytes:
+        """Return the MD5 of the content."""
         return self._md5.digest()
 
     @property
@@ -75,8 +80,8 @@ class Digests:
 
     def attributes(self) -> dict[str, str]:
         """Return the attributes that store the digests."""
-        checksum = self.checksum
-        return {ETAG: self.md5.hex()} if checksum is None else {ETAG: self.md5.hex(), CHECKSUM: checksum.encode()}
+        etag, checksum = self.digest().hex(), self.checksum
+        return {ETAG: etag} if checksum is None else {ETAG: etag, CHECKSUM: checksum.encode()}
 
 
 class DeclaredDigests(Digests):
@@ -118,7 +123,7 @@ class DeclaredDigests(Digests):
 
     def verify(self) -> None:
         """See :class:`Digests`."""
-        if self._declared_md5 not in (None, self.md5):
+        if self._declared_md5 not in (None, self.digest()):
             raise S3Error("BadDigest", "the body does not match Content-MD5")
         if self.declared is not None and self._hasher is not None:
             expected = self._declared_value or _checksum_in(self._payload.trailers, self.declared)
@@ -184,12 +189,16 @@ async def receive(request: S3Request, digests: DeclaredDigests, spec: WriteSpec)
     if size:  # an empty body may create a directory, which no write verifies
         spec = digests.delegate_sha256(spec)
     body: bytes | AsyncIterator[bytes]
+    check = None
     if size is not None and size <= MAX_COLLECTED_BYTES:
         body = await _collect(payload, size)
         digests.update(body)
         digests.verify()
+    elif size is not None and (size <= _MAX_JOINTLY_HASHED_BYTES or "partNumber" in request.query):
+        body, check = aiter(payload), digests
     else:
         body = digests.hashed(payload, services.jobs)
     if payload.sha256 is not None:  # every backend computes the SHA-256 anyway
         spec = replace(spec, digests=(*spec.digests, ExpectedDigest("sha256", payload.sha256)))
-    return spec, Source(body, min(services.settings.max_upload_bytes, MAX_PUT_BYTES), size, digests.attributes)
+    max_size = min(services.settings.max_upload_bytes, MAX_PUT_BYTES)
+    return spec, Source(body, max_size, size, digests.attributes, check=check)

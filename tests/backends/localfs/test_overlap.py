@@ -83,6 +83,25 @@ class OverlapTests(TestCase):
             await staged.commit()
             assert self.hasher.chunks == PARTS[: count + 1]
 
+    async def test_a_medium_blob_needs_one_job_unless_uploads_are_numerous(self):
+        write, batches = StagedFile.write, []
+
+        def observed(file, chunks):
+            batches.append(sum(map(len, chunks)))
+            write(file, chunks)
+
+        self.patch(StagedFile, "write", observed)
+        backend = make_local(self, new_folder(self))
+        for others, expected in ((15, [MIB]), (16, [MIB // 4] * 4 + [0])):
+            for _ in range(others):
+                await backend.stage(new_id())
+            staged = await backend.stage(new_id(), MIB)
+            for _ in range(4):
+                await staged.write(bytes(MIB // 4))
+            await staged.commit()
+            assert batches == expected
+            batches.clear()
+
     async def test_failed_hash_commits_nothing(self):
         staged = await self.start(2)
         self.hasher.error = MemoryError()
