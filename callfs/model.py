@@ -14,7 +14,6 @@ from typing import Literal, assert_never
 
 import msgspec
 
-from callfs.crc_digests import is_crc_digest
 from callfs.ids import key_number
 from callfs.tokens import TokenLimits
 
@@ -135,8 +134,9 @@ class BlobRef(msgspec.Struct, omit_defaults=True, frozen=True):
     :param id: 26 characters, see ``callfs.ids``. It identifies one copy in one location and is never reused. For
         erasure-coded content it identifies the encoding as a whole, and no blob is stored under it.
     :param size: the size of the content in bytes.
-    :param sha256: the digest of the content, 32 bytes. A part of a multipart upload may have a CRC digest instead,
-        so verify blobs with :func:`callfs.backends.crc_hasher.hasher_for`, and publish only :meth:`known_sha256`.
+    :param sha256: the digest of the content, 32 bytes. It may be a CRC digest instead of a SHA-256, so verify blobs
+        with :func:`callfs.backends.crc_hasher.hasher_for`, and publish only
+        :func:`callfs.metadata.file_digests.known_sha256`.
     :param placement: the location of the primary copy.
     :param replicas: additional copies. Each has its own ID and no replicas.
     :param shards: the existing shards of erasure-coded content, ordered by index.
@@ -148,10 +148,6 @@ class BlobRef(msgspec.Struct, omit_defaults=True, frozen=True):
     placement: Placement
     replicas: tuple[BlobRef, ...] = ()
     shards: tuple[Shard, ...] = ()
-
-    def known_sha256(self) -> bytes | None:
-        """Return the SHA-256, or ``None`` for a CRC digest. A file that was recovered from a part can lack it."""
-        return None if is_crc_digest(self.sha256) else self.sha256
 
     def copies(self) -> tuple[BlobRef, ...]:
         """Return the complete copies: this blob and its replicas. Erasure-coded content has none."""

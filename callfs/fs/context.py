@@ -19,7 +19,7 @@ from callfs.runtime import requesters
 from callfs.runtime.deferreds import is_settled
 from callfs.runtime.failure_log import log_failed
 from callfs.runtime.fair_queue import Queues
-from callfs.storage.context import MICROSECONDS, StorageContext
+from callfs.storage.context import MICROSECONDS, StorageContext, do_nothing
 from callfs.telemetry.waits import Cause, counted
 
 _log = Logger()
@@ -55,6 +55,7 @@ class FileContext(StorageContext):
     :param queues: the queues in which this process's requests wait.
     :param users: the users on whose behalf links and unfinished uploads exist.
     :param on_garbage_queued: called when a command may have queued garbage for this node.
+    :param on_sha256_requested: called when this node has published a file that lacks its SHA-256.
     :param has_inline_space: a function that returns whether the metadata store's disk has space for inline content.
     :param free_inline_space: a function that purges history to make such space, and returns whether it has.
     :param free_allowance: the same for the history that a quota allows.
@@ -67,6 +68,7 @@ class FileContext(StorageContext):
     link_lifetime: LinkLifetime
     has_inline_space: Callable[[], bool]
     on_garbage_queued: Callable[[], None]
+    on_sha256_requested: Callable[[], None] = do_nothing
     usage: UsageReader = field(default_factory=UsageReader)
     free_inline_space: Callable[[], Awaitable[bool]] | None = None
     free_allowance: Callable[[Shortfall], Awaitable[bool]] | None = None

@@ -17,6 +17,7 @@ characters. Moves can nest directories to any depth, but a request walks at most
 - ``timeline``: the period since such a store's last import or rewind
 - ``feed``: the records of the change feed
 - ``system_attributes``: declares the attributes that are stored with an inode's headers
+- ``file_digests``: the SHA-256 of a file, which a multipart upload gets in the background
 - ``history/``: deleted and overwritten content that is retained
 - ``buckets/``: the commands, attributes and records of the S3 API
 - ``storage/``: storage policies, goals, layouts and the topology

@@ -1004,6 +1004,21 @@ class MarkDamaged(Command[Purged], omit_defaults=True, frozen=True, kw_only=True
         return (f"inode {self.inode_id}",)
 
 
+class StoreSha256(Command[None], frozen=True, kw_only=True, tag="store_sha256"):
+    """
+    Store the SHA-256 of a file, if it still has this CRC digest.
+
+    Its times and its ETag stay, and the feed gets no entry. See :mod:`callfs.metadata.file_digests`.
+    """
+
+    inode_id: str
+    crc_digest: bytes
+    sha256: bytes
+
+    def locks(self) -> tuple[str, ...]:
+        return (f"inode {self.inode_id}",)
+
+
 class RepairInline(Command[Purged], frozen=True, kw_only=True, tag="repair_inline"):
     """
     Rewrite a file's inline content and clear its damage mark, or set the mark if ``content`` is ``None``.

@@ -26,6 +26,7 @@ Key                              Exported  Value
 ``job/due/``, ``job/due-at/``    no        The queue of files that will expire, with ``job/expiry-walk/``
 ``job/read-cache/<node>``        no        A diskless node whose read cache may have content
 ``job/refused/<name>``           no        The changes that an upgrade has refused
+``job/unhashed/<inode ID>``      rebuilt   The index of the files that await their SHA-256
 ``layout/<goal>/<layout>/<ID>``  rebuilt   A file's entry in the layout index
 ``lock/<path>``, ``locks-of/``   yes       A write lock, by path and by user
 ``node/<ID>``                    no        A node's free space, and whether it has checked its disk

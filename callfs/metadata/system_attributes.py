@@ -135,6 +135,8 @@ RETENTION = _declare(":retention", Scope.VERSION, Trait.RETAINED_ONLY_IN_VERSION
 """The S3 version ID of a file in a versioned bucket, and its object lock."""
 CRC = _declare(":crc", Scope.CONTENT)
 """The checksum for reads of a small file; see :mod:`callfs.storage.content.stored_crc`."""
+SHA256 = _declare(":sha256", Scope.VERSION)
+"""The SHA-256 of content that has a CRC digest, or the request for it; see :mod:`callfs.metadata.file_digests`."""
 ETAG = _declare(":etag", Scope.CONTENT, Trait.DESCRIBES_BYTES, Trait.LISTED)
 CHECKSUM = _declare(":checksum", Scope.CONTENT, Trait.DESCRIBES_BYTES, Trait.LISTED)
 PARTS = _declare(":parts", Scope.CONTENT, Trait.DESCRIBES_BYTES)

@@ -8,6 +8,7 @@ so a final name always has complete content, even after a power failure.
 
 import errno
 import fcntl
+import hashlib
 import os
 import re
 import sqlite3
@@ -22,11 +23,10 @@ from pathlib import Path
 from typing import Protocol
 
 from callfs import paths
-from callfs.backends.crc_hasher import hasher_for
 from callfs.backends.localfs.syncfs import SyncfsFlusher
 from callfs.backends.localfs.system_calls import READ_FLAGS, FileSystemSync
-from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.metadata.export_format import InodeRecord
+from callfs.metadata.file_digests import known_sha256
 from callfs.model import Inode
 from callfs.offline.catalog import Catalog, index_error
 from callfs.offline.content import Chunks, ContentReader
@@ -223,7 +223,7 @@ class TreeWriter:
         content = record.inode.blob
         assert content is not None
         if self._existed(directory, name):
-            if not _has_content(directory.descriptor, name, content.size, content.sha256):
+            if not _has_content(directory.descriptor, name, content.size, partial(self._sha256, record)):
                 raise FileExistsError(_DIFFERENT)
             self.unchanged.add(content.size)
             return
@@ -239,6 +239,21 @@ class TreeWriter:
         except OSError:
             self._pending.pop()
             raise
+
+    def _sha256(self, record: InodeRecord) -> bytes:
+        """Return a file's SHA-256, from its content if necessary. A CRC cannot prove that two files are equal."""
+        if (sha256 := known_sha256(record.inode)) is not None:
+            return sha256
+        hasher = hashlib.sha256()
+
+        def consume(chunks: Chunks) -> None:
+            nonlocal hasher
+            hasher = hashlib.sha256()  # the reader may start over with another copy
+            for chunk in chunks:
+                hasher.update(chunk)
+
+        self._reader.read(record, consume)
+        return hasher.digest()
 
     def _write_file(self, pending: _Pending, record: InodeRecord) -> None:
         try:
@@ -325,15 +340,12 @@ def _lock(descriptor: int, target: Path) -> None:
         pass  # NFS cannot lock a directory
 
 
-def _has_content(directory: int, name: str, size: int, sha256: bytes) -> bool:
+def _has_content(directory: int, name: str, size: int, sha256: Callable[[], bytes]) -> bool:
     status = os.lstat(name.encode(), dir_fd=directory)
     if not stat.S_ISREG(status.st_mode) or status.st_size != size:
         return False
     with open(os.open(name.encode(), READ_FLAGS, dir_fd=directory), "rb", buffering=0) as file:
-        hasher = hasher_for(sha256)
-        while chunk := file.read(CHUNK_BYTES):
-            hasher.update(chunk)
-        return hasher.digest() == sha256
+        return hashlib.file_digest(file, "sha256").digest() == sha256()
 
 
 def _link(directory: int, temporary: bytes, name: bytes) -> None:

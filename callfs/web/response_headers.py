@@ -13,7 +13,7 @@ WARNING = Parameter("X-CallFS-Warning", "A percent-encoded warning about the res
 
 ETAG = Parameter("ETag", "The entity tag of the content, including its quotes.")
 VALIDATORS = (ETAG, Parameter("Last-Modified", "The HTTP date for conditional requests."))
-_DIGEST = Parameter("Repr-Digest", "The SHA-256 of the whole file, if it is known.")
+_DIGEST = Parameter("Repr-Digest", "The SHA-256 of the whole file. An S3 multipart upload gets it later.")
 _TYPE = Parameter("X-CallFS-Type", "The type of the entry.", Literal["file", "directory"])
 _MTIME = Parameter("X-CallFS-MTime", "The modification time.", DateTime)
 _COUNT = Parameter("X-CallFS-Count", "The number of entries in the listing.", Count)

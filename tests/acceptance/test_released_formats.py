@@ -40,6 +40,7 @@ from callfs.client import (
 from callfs.encryption.key_file import load_keyring
 from callfs.jobs.health import bucket_hold
 from callfs.jobs.rewinds import witness
+from callfs.metadata.file_digests import known_sha256
 from callfs.model import Inode
 from callfs.offline.saved_settings import read_recovery_key, read_settings
 from callfs.storage.content.stored_crc import crc_of, matches_crc
@@ -861,7 +862,7 @@ def test_crcs(archive, tmp_path):
     inodes = [msgspec.convert(each["inode"], Inode) for each in records if "inode" in each]
     (file,) = (each for each in inodes if each.path == "/uploads/crc.bin")
     assert matches_crc(b"/uploads/crc.bin" * 257, file.blob, crc_of(file))
-    assert [each.size for each in inodes if each.blob and not each.blob.known_sha256()] == [8 * 32_769]
+    assert [each.size for each in inodes if each.blob and not known_sha256(each)] == [8 * 32_769]
 
 
 @formats(since=6, stores=["sqlite"])

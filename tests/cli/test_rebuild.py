@@ -19,6 +19,7 @@ from callfs.crc_digests import NONCE_BYTES, crc_digest
 from callfs.encryption.keys import Keyring
 from callfs.ids import new_blob_id
 from callfs.metadata.export_format import GarbageRecord, InodeRecord
+from callfs.metadata.file_digests import unhashed_record, with_sha256
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import ErasurePlacement, Instance
 from callfs.offline.blob_tree import BlobTree
@@ -145,12 +146,16 @@ def test_a_coded_part_gets_a_sha256_only_if_it_matches_its_crc(disks):
     assert disks.tree.problems == ["not reassembled (wrong checksum): /wrong"]
 
 
-def test_a_coded_part_that_is_salvaged_from_its_row_gets_a_sha256(disks):
+def test_a_file_that_is_salvaged_from_its_row_keeps_its_crc_digest(disks):
     disks.shards("/a", PART)
     record, nodes = disks.rebuild()["/a"], disks.nodes()
     part = replace(record.inode, blob=replace(record.inode.blob, sha256=PART_DIGEST))
     finder = ContentFinder(Mock(saved=lambda *_: None), nodes[0], nodes, None)
-    assert finder.complete(File(part, "/a", record.content)) == (record, True)
+    salvaged, is_readable = finder.complete(File(part, "/a", record.content))
+    assert (salvaged.inode.blob, is_readable) == (part.blob, True)
+    assert unhashed_record(salvaged.inode) is not None
+    hashed = with_sha256(part, hashlib.sha256(PART).digest())
+    assert finder.complete(File(hashed, "/a", record.content))[0].inode == hashed
 
 
 def test_an_unlabeled_shard_is_recognized(disks):
@@ -203,6 +208,14 @@ def test_a_whole_part_is_intact_only_if_it_matches_its_crc(disks):
     files = disks.rebuild()
     assert files["/intact"].inode.blob.sha256 == hashlib.sha256(PART).digest()
     assert damaged_ids(files["/wrong"].inode) == ids(files["/wrong"])
+
+
+def test_a_damaged_replica_with_a_crc_digest_is_no_version_of_its_own(disks):
+    intact, damaged = disks.write(0, PART), disks.write(1, PART[::-1])
+    for blob in (intact, damaged):
+        with blob.open() as file:
+            write_label(file.fileno(), "", Keyring(), WrittenFile("/a", "alice", 0), PART_DIGEST)
+    assert {path: ids(record) for path, record in disks.rebuild().items()} == {"/a": {intact.name}}
 
 
 def test_a_blob_that_is_salvaged_from_a_backup_is_durable(disks, tmp_path):

@@ -2,6 +2,7 @@
 
 from msgspec.structs import replace
 
+from callfs.crc_digests import NONCE_BYTES, crc_digest
 from callfs.errors import BadRequest, Conflict, ContentMoved, NotADirectory, PermissionDenied
 from callfs.metadata.commands import (
     AbandonBlobs,
@@ -11,9 +12,11 @@ from callfs.metadata.commands import (
     RegisterInstance,
     RepairInline,
     SetDirectory,
+    StoreSha256,
     UpdateGoal,
 )
 from callfs.metadata.decisions.instances import draining_in
+from callfs.metadata.file_digests import UNHASHED, known_sha256, sha256_request
 from callfs.metadata.storage.layout import INDEX_PREFIX, Layout, index_record, parse_groups
 from callfs.metadata.storage.policy import NO_POLICY, StoragePolicy, own_policy, policy_of
 from callfs.metadata.storage.stored import Goal, damaged_ids, written_at
@@ -89,6 +92,30 @@ class StorageContract(RecordTests):
         assert (await self.store.get_content(inode.blob.id), await self.check_index()) == (b"content", 0)
         await self.apply_all(repair(None), self.make.put("/f", **self.make.small(b"new")))
         assert ((await self.apply(repair(b"content"))).count, await self.check_index()) == (0, 0)
+
+    async def test_a_sha256_is_stored_only_for_its_content(self):
+        async def put(nonce):
+            blob = replace(self.make.blob(), sha256=crc_digest(nonce * NONCE_BYTES, 7))
+            return (await self.apply(self.make.put("/f", blob=blob, headers=sha256_request("a")))).inode
+
+        def store(file):
+            return StoreSha256(at=1, inode_id=file.id, crc_digest=file.blob.sha256, sha256=bytes(32))
+
+        old, new = await put(b"1"), await put(b"2")
+        await self.apply(store(old))
+        assert await self.existing("/f") == new
+        assert await self.keys(UNHASHED.prefix) == [UNHASHED.prefix + new.id]
+        await self.apply_all(store(new), store(new))
+        hashed = await self.existing("/f")
+        assert (known_sha256(hashed), await self.keys(UNHASHED.prefix)) == (bytes(32), [])
+        assert replace(hashed, headers=new.headers, generation=hashed.generation - 1) == new
+        other = replace(self.make.blob(), sha256=old.blob.sha256)
+        assert (
+            known_sha256((await self.apply(self.make.put("/g", blob=other, headers=hashed.headers))).inode) is None
+        )
+        assert known_sha256(await put(b"3")) is None
+        await self.apply(self.make.remove("/f"))
+        assert await self.keys(UNHASHED.prefix) == []
 
     async def test_the_index_follows_every_change(self):
         await self.join()

@@ -18,7 +18,7 @@ GROUPS = {
     ":withdrawn :moved :reader-periods :quota-of-children :ignored-mode :closed-at :limited-at :noncurrent-since "
     ":series :outdated "
     ":storage-expiry :expiry-restarted",
-    DROPPED: ":restored :retention :version :public :discarded :edits :supplanted",
+    DROPPED: ":restored :retention :version :public :discarded :edits :supplanted :sha256",
     COPIED: "renamed-from :checksum :etag :imported :meta: :part-checksums :parts :tag: :upload :crc",
 }
 EXPECTED = {name: row for row, names in GROUPS.items() for name in names.split()}

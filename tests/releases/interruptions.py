@@ -91,6 +91,18 @@ class Work(Scenario):
         second.kill()
         self.run("node", "forget", "--force", "node-2")
 
+    def add_multipart_objects(self):
+        """Add an object that has got its SHA-256 later, and one that still awaits it."""
+        s3 = s3_client(self.node, "carol", s3={"payload_signing_enabled": False})
+        s3.create_bucket(Bucket="joined")
+        self.controls.hold("sha256")
+        for key in ("hashed", "unhashed"):
+            self.controls.run("sha256")
+            upload = {"Bucket": "joined", "Key": key}
+            upload["UploadId"] = s3.create_multipart_upload(**upload)["UploadId"]
+            etag = s3.upload_part(**upload, PartNumber=1, Body=key.encode() * 50_000)["ETag"]
+            s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": etag}]})
+
     def add_encryption_of_old_content(self, key_file):
         """Encrypt the inline files and the blobs."""
         launcher.run("encryption", "keygen", key_file)
@@ -279,6 +291,7 @@ def _record_raft(output):
         shutil.copytree(node.folder / "raft/state", node.folder / "first-state")
         node.start()
         work.admin.set_policy("/", history={"keep": CENTURY})
+        work.add_multipart_objects()
         work.add_second_node(cluster, directory / "backups")
         work.add_encryption_of_old_content(directory / "encryption.keys")
         work.add_orphan("/orphan.bin")

@@ -21,8 +21,10 @@ UNRELEASED = {
     "attribute :limited-at",
     "attribute :outdated",
     "attribute :series",
+    "attribute :sha256",
     "command release_lease",
     "command renew_lease",
+    "command store_sha256",
     "field About.is_stand_in",
     "field About.keep",
     "field About.undecided",
@@ -34,6 +36,7 @@ UNRELEASED = {
     "record job/expiry-cursor",
     "record job/expiry-walk/*",
     "record job/history-rules/*",
+    "record job/unhashed/*",
 }
 """The kinds that are newer than the newest sample. Add a step that stores one before you list it here."""
 

@@ -23,6 +23,7 @@ from callfs.client.daemon import DaemonFailure
 from callfs.config.schema import Config
 from callfs.grants import settings_of
 from callfs.metadata.export_format import InodeRecord
+from callfs.metadata.file_digests import known_sha256
 from callfs.metadata.system_attributes import of_content
 from callfs.model import DEFAULT_CONTENT_TYPE, Inode
 from callfs.offline.catalog import Catalog
@@ -122,7 +123,7 @@ def _entry(path: str, record: InodeRecord) -> _Entry:
         mtime=inode.mtime,
         mode=inode.mode & 0o777,
         owner=inode.owner,
-        sha256=None if inode.blob is None else inode.blob.known_sha256(),
+        sha256=known_sha256(inode),
         record=record,
     )
 

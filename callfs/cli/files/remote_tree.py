@@ -1,5 +1,6 @@
 """A directory tree on a server."""
 
+import hashlib
 import posixpath
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
@@ -198,7 +199,13 @@ class RemoteTree(Tree):
         return items
 
     def sha256(self, item: Item) -> bytes | None:
-        return (item.entry and item.entry.sha256) or self.client.stat(self.locate(item.path)).sha256
+        path = self.locate(item.path)
+        entry = item.entry if item.entry and item.entry.sha256 else self.client.stat(path)
+        if entry.sha256 is not None or entry.is_lost:
+            return entry.sha256
+        # The server has yet to compute it. A download costs less than a needless copy, which would add a version.
+        with self.client.open(path) as file:
+            return hashlib.file_digest(file, "sha256").digest()
 
     def mkdir(self, path: str, private: bool) -> None:
         is_created = self.client.mkdir(self.locate(path), private=private, if_private=self.private_above(path))

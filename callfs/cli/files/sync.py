@@ -790,7 +790,7 @@ def _independent_directories(siblings: Sequence[Pair]) -> list[Pair]:
 
 
 def _are_equal_digests(first: bytes | None, second: bytes | None) -> bool:
-    """Return whether two digests prove equal content. A recovered part of an upload may have none."""
+    """Return whether two digests prove equal content. A multipart upload has none at first."""
     return first is not None and first == second
 
 

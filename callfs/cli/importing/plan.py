@@ -101,6 +101,8 @@ def must_copy(
         raise FileExistsError(f"skipped because it is private and {path} belongs to {existing.owner}; remove that")
     if options.overwrite:
         return True
+    if existing.size == entry.size and not existing.sha256:
+        raise FileExistsError(f"skipped because the server has yet to compute the SHA-256 of {path}; retry later")
     raise FileExistsError(
         f"skipped because {path} has different content, which is not a replaceable copy of this file; "
         "use --overwrite to replace it"

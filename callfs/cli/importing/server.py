@@ -147,7 +147,7 @@ class ServerSource(Source):
     def open(self, file: SourceEntry) -> Iterator[Content]:
         with closing(self._get(f"/v1/files{quote(self._absolute(file.path), _UNESCAPED)}")) as response:
             headers, digest, expected = response.headers, hashlib.sha256(), None
-            if "Repr-Digest" in headers:  # the response describes exactly the version that it carries
+            if not _is_go_server(headers):  # the response describes exactly the version that it carries
                 now = from_headers(file.path, headers)
                 if now.mtime.tzinfo is None:
                     raise NotCallFS("skipped because the server sent an invalid modification time")
@@ -162,7 +162,7 @@ class ServerSource(Source):
                 except ConnectionFailed as error:
                     # This is how a server reports a damaged file, which must not stop the import.
                     failure = CallFSError(f"skipped because the download failed: {error}")
-                    if "Repr-Digest" not in headers:
+                    if _is_go_server(headers):
                         failure.add_note(
                             "the Go server cuts downloads after 30 s by default, so raise its write_timeout"
                         )
@@ -231,11 +231,16 @@ def _entry(raw: msgspec.Raw, path: str) -> SourceEntry:
     return kind(path, item.type == "directory", item.size, mtime, mode, item.owner or None)
 
 
+def _is_go_server(headers: Mapping[str, str]) -> bool:
+    """Return whether a download comes from the Go server. The digest of a multipart upload may be missing too."""
+    return "Repr-Digest" not in headers and not ("ETag" in headers and "X-CallFS-Backend" in headers)
+
+
 def _attributes(headers: Mapping[str, str]) -> Attributes:
     """Return the content type, unless it is the generic one, and the stored headers of a download."""
     content_type = representation.storable_content_type(headers.get("Content-Type"))
     found = Attributes(None if content_type == DEFAULT_CONTENT_TYPE else content_type)
-    if "Repr-Digest" not in headers:
+    if _is_go_server(headers):
         return found  # the Go server stores no headers, so any that it sends are generated
     try:
         default = ("cache-control", representation.REVALIDATE)

@@ -138,6 +138,7 @@ def _build_context(
         free_allowance=space_requests.free_allowance,
         s3_upload_slots=processes.upload_slots(runtime.queues),
         on_garbage_queued=processes.notifier("garbage", lambda: jobs().janitor.kick()),
+        on_sha256_requested=processes.notifier("sha256", lambda: jobs().scrubber.hash_soon()),
         on_replication_queued=processes.notifier("replication", storage.on_replication_queued),
     )
 

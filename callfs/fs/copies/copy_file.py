@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from callfs import paths
 from callfs.backends.interfaces import BlobMissing, ICopyingBackend
+from callfs.crc_digests import is_crc_digest
 from callfs.errors import ChecksumMismatch, InternalError, PeerUnavailable
 from callfs.fs.context import FileContext
 from callfs.fs.read import open_file, stat
@@ -176,8 +177,8 @@ def _may_copy_natively(context: FileContext, inode: Inode) -> bool:
     # A native copy is unverified, so it could inherit damage that another copy does not have.
     if not blob.stored_blobs() or blob.replicas or blob.shards or blob.id in damaged_ids(inode):
         return False
-    if blob.known_sha256() is None:
-        return False  # streaming computes it for the copy
+    if is_crc_digest(blob.sha256):
+        return False  # streaming gives the copy's blob a SHA-256
     return ICopyingBackend.providedBy(context.own_backend(blob.placement))
 
 

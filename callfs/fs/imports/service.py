@@ -34,6 +34,7 @@ from callfs.fs.write.spec import ExpectedDigest, Source, WriteSpec
 from callfs.metadata.buckets.directories import PutDirectoryMarker
 from callfs.metadata.buckets.objects import is_implicit
 from callfs.metadata.commands import AttributeChanges
+from callfs.metadata.file_digests import known_sha256
 from callfs.metadata.system_attributes import IMPORTED, of_content
 from callfs.metadata.user_attributes import with_changes
 from callfs.model import NO_PRECONDITIONS, ROOT_USER, Inode, Preconditions, Principal
@@ -239,5 +240,5 @@ def _describe(inode: Inode) -> Existing:
     mark, entry = headers.pop(IMPORTED, None), (inode.id, inode.mode, inode.owner, inode.mtime)
     if inode.blob is None:
         return Existing(*entry, mark=mark, headers=headers, is_implicit=is_implicit(inode))
-    sha256 = inode.blob.known_sha256() or b""
+    sha256 = known_sha256(inode) or b""
     return Existing(*entry, inode.etag, inode.size, sha256, mark, inode.content_type, headers)

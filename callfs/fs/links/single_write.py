@@ -27,6 +27,7 @@ from callfs.fs.write.spec import Source, WriteSpec
 from callfs.ids import new_content_id
 from callfs.metadata.buckets.multipart import LINK_RESULTS, LinkResult
 from callfs.metadata.commands import CreateFile, PutFile, SettleClaim, WriteRecords, Written
+from callfs.metadata.file_digests import known_sha256
 from callfs.metadata.records import DropRecords, SetRecord
 
 _MAX_UNRESOLVED = 16
@@ -87,7 +88,7 @@ class SingleWrite:
         file = None if result is None else await self._context.metadata.get_by_id(result.inode_id)
         if file is None or file.size != size:
             return False
-        return size == 0 or (file.blob is not None and file.blob.known_sha256() == sha256)
+        return size == 0 or known_sha256(file) == sha256
 
     async def write(
         self,

@@ -29,7 +29,7 @@ from twisted.internet.defer import CancelledError
 
 from callfs.backends.interfaces import BlobDamaged, BlobMissing, ContentReader, Hasher, IBlobReader, prepare_read
 from callfs.backends.sidecars import CHUNK_BYTES, crc32
-from callfs.crc_digests import NONCE_BYTES
+from callfs.crc_digests import NONCE_BYTES, is_crc_digest
 from callfs.errors import (
     BadRequest,
     ChecksumMismatch,
@@ -49,6 +49,7 @@ from callfs.fs.write.publisher import Admission, Publisher, StoredContent
 from callfs.fs.write.spec import CHECKSUMS_HEADER, MAX_COLLECTED_BYTES, ExpectedDigest, Source
 from callfs.ids import key_number
 from callfs.metadata.commands import Written
+from callfs.metadata.file_digests import known_sha256, sha256_request, unhashed_record
 from callfs.metadata.storage.stored import Goal, form_of, recorded
 from callfs.metadata.system_attributes import CRC
 from callfs.model import (
@@ -61,6 +62,7 @@ from callfs.model import (
     LocalPlacement,
     Preconditions,
 )
+from callfs.paths import is_hidden
 from callfs.runtime import copy_progress
 from callfs.runtime.fair_queue import Turn
 from callfs.runtime.requesters import current_client
@@ -81,7 +83,7 @@ from callfs.storage.content.new_content import (
     plan_blob,
 )
 from callfs.storage.content.publishing import CommandOutcomeUnknown
-from callfs.storage.content.read import Unreadable, open_blob, require_blob
+from callfs.storage.content.read import Unreadable, open_blob
 from callfs.storage.content.stored_crc import encode_crc, needs_crc
 from callfs.storage.content.writers import CopyWriter, ShardWriter
 from callfs.storage.discard import discard_all
@@ -367,7 +369,7 @@ class Write:
         reader, size, copied = opened.reader, opened.inode.size, 0
         await prepare_read(reader, 0, size)
         if isinstance(self._writer, CopyWriter):
-            digest = require_blob(opened.inode).known_sha256()
+            digest = known_sha256(opened.inode)
             copy_progress.report_to(self._turn)
             copied = await self._writer.copy_from(reader, digest if is_whole else None)
             self._streamed_bytes += copied
@@ -527,6 +529,8 @@ class Write:
             headers = (headers or {}) | {CHECKSUMS_HEADER: " ".join(checksums)}
         if needs_crc(blob.size):
             headers = (headers or {}) | {CRC: self._adopted_crc or encode_crc(self._content_crc, blob)}
+        if is_crc_digest(blob.sha256) and not is_hidden(self._publisher.path):  # a part needs no SHA-256
+            headers = (headers or {}) | sha256_request(self.context.settings.instance_id)
         return headers
 
 
@@ -563,6 +567,8 @@ def _report_published(context: FileContext, blob: BlobRef, written: Written) -> 
         return
     if not written.created:
         context.on_garbage_queued()
+    if unhashed_record(written.inode) is not None:
+        context.on_sha256_requested()
     if (stored := recorded(written.inode)) is not None:
         goal = stored.goal
         if goal.form != form_of(blob) or (goal.replica is not None and lacks_replica(blob, goal.replica)):

@@ -8,6 +8,7 @@ import msgspec
 
 from callfs.backends.interfaces import Hasher
 from callfs.metadata.commands import Written
+from callfs.metadata.file_digests import known_sha256
 from callfs.model import NO_PRECONDITIONS, Inode, Preconditions
 from callfs.sharing import Intent, is_private
 from callfs.storage.content.new_content import Coding as Coding
@@ -33,7 +34,7 @@ class ExpectedDigest:
 
 def digests_of_copy(source: Inode) -> tuple[ExpectedDigest, ...]:
     """Return the digests that a file's copy must match. Without a SHA-256, only the source's reader verifies it."""
-    sha256 = None if source.blob is None else source.blob.known_sha256()
+    sha256 = known_sha256(source)
     return () if sha256 is None else (ExpectedDigest("sha256", sha256),)
 
 

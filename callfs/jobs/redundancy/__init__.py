@@ -13,6 +13,7 @@ its disk with the metadata. The status is also incomplete while a walk is updati
 - ``scrubber``: the background job that detects damage
 - ``scrub_schedule``: its schedule and position
 - ``inline_scrub``: its verification of inline content
+- ``hashing``: its computation of the SHA-256 of multipart uploads
 - ``inventory``: finds the blobs that are missing from a disk. ``bucket_inventory`` does so for the bucket
 - ``lost_files``: lists, heals and removes lost files for ``callfs repair``
 - ``drain``: empties a node before it is decommissioned

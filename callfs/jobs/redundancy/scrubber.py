@@ -5,6 +5,7 @@ It takes an inventory of this node's disk at startup and hourly, and of the buck
 A slow pass verifies every local blob, and the inline content; ``scrub_schedule`` decides when. The marked pieces of
 lost files are verified again whenever they change, so a restored blob or a remounted disk takes effect at once.
 A lost file in the history is healed once the same content has been uploaded again.
+Files that lack their SHA-256 get it as soon as they are written, and share the rate of the pass.
 """
 
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
@@ -14,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from twisted.application.service import Service
-from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.defer import Deferred, DeferredLock, gatherResults
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
@@ -22,6 +23,7 @@ from callfs.backends.interfaces import BlobMissing, BlobStat, DiskReadFailed, Ou
 from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import CallFSError, PeerUnavailable
 from callfs.jobs.redundancy.bucket_inventory import BucketInventory
+from callfs.jobs.redundancy.hashing import hash_files
 from callfs.jobs.redundancy.inline_scrub import InlineScrub
 from callfs.jobs.redundancy.inventory import take_inventory
 from callfs.jobs.redundancy.scrub_schedule import ScrubSchedule, Unresolved, store_request
@@ -125,6 +127,7 @@ class Scrubber(Service):
         self._here = LocalPlacement(self._own_id) if LOCAL_BACKEND in context.backends else None
         self._schedule = ScrubSchedule(context, settings.interval_seconds, settings.position, self._take_over)
         self._tasks = TaskGroup()
+        self._pacing = DeferredLock()
         self._still_damaged: dict[str, BlobStat] = {}
         self._denied_id: str | None = None
         self._is_listing_denied = False
@@ -132,13 +135,14 @@ class Scrubber(Service):
         self._recheck = self._new_job("marks", "scrub_failed", self.recheck_marks, RECHECK_SECONDS)
         self._inventory = self._new_job("shard_census", "shard_watch_failed", self.check_disk, INVENTORY_SECONDS)
         self._pass = self._new_job("scrub", "scrub_failed", self.verify_disk, self._schedule.check_seconds)
+        self._hashing = self._new_job("sha256", "scrub_failed", self.hash_files, INVENTORY_SECONDS)
         bucket_seconds = min(settings.interval_seconds, _MAX_BUCKET_INVENTORY_SECONDS)
         check_seconds = min(bucket_seconds, INVENTORY_SECONDS)
         self._bucket = self._new_job(
             "bucket_census", "bucket_census_failed", self._check_bucket_if_due, check_seconds
         )
         self._bucket_inventory = BucketInventory(context, bucket_seconds, self._bucket.should_stop)
-        self._jobs = [self._recheck]
+        self._jobs = [self._recheck, self._hashing]
         self._jobs += [self._inventory, self._pass] if LOCAL_BACKEND in context.backends else [self._pass]
         self._jobs += [self._bucket] if S3_BACKEND in context.backends else []
 
@@ -194,6 +198,18 @@ class Scrubber(Service):
         self._inventory.trigger()
         self._bucket_inventory.request()
         self._bucket.trigger()
+
+    def hash_soon(self) -> None:
+        """Schedule :meth:`hash_files`, because this node has written a file without a SHA-256."""
+        self._hashing.trigger()
+
+    async def hash_files(self) -> None:
+        """Compute the requested SHA-256 digests."""
+        await self._tasks.run(hash_files(self._context, self._pace_hashing))
+
+    async def _pace_hashing(self, size: int) -> None:
+        self._hashing.should_stop()  # it counts as progress; a stop cancels the task
+        await self._pace(size)
 
     async def check_disk(self) -> None:
         """Take an inventory of this node's disk."""
@@ -303,7 +319,9 @@ class Scrubber(Service):
         await self._pace(batch.bytes)
 
     async def _pace(self, size: int) -> None:
-        await deferLater(self._context.clock, size / self._settings.rate_bytes)
+        """Wait for as long as reading this much may take. The jobs wait in turn, so they share the rate."""
+        async with self._pacing:
+            await deferLater(self._context.clock, size / self._settings.rate_bytes)
 
     async def _verify(self, piece: BlobRef, pace: Callable[[int], Awaitable[None]] | None = None) -> bool:
         """Read a copy or shard in full, update its mark, and return whether it is intact."""

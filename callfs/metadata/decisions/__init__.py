@@ -15,6 +15,7 @@ builds on those listed before it.
 - ``links``, ``link_uses``: share links, and the counting of their uses
 - ``instances``: node registration and draining
 - ``encryption``: the key for new content
+- ``file_digests``: the SHA-256 of a file with a CRC digest
 - ``imports``: imports into an empty store
 - ``records``: compare-and-set on the record table
 """

@@ -40,6 +40,7 @@ from callfs.metadata.export_format import (
     TableRecord,
 )
 from callfs.metadata.feed import ChangeKind
+from callfs.metadata.file_digests import UNHASHED
 from callfs.metadata.history.items import BY_EXPIRY, BY_PATH, UNFINISHED_ITEMS, UPLOADS
 from callfs.metadata.quotas import has_child_quota
 from callfs.metadata.records import EXPORTED_RANGES, DropRecords, SetRecord, prefix_range
@@ -60,6 +61,7 @@ def begin_import(command: BeginImport, facts: Facts) -> Decision:
         BY_PATH.prefix,
         BY_EXPIRY.prefix,
         UNFINISHED_ITEMS.prefix,
+        UNHASHED.prefix,
         UPLOADS.prefix,
     )
     ranges = (*EXPORTED_RANGES, *map(prefix_range, derived))

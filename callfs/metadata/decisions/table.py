@@ -49,6 +49,7 @@ from callfs.metadata.commands import (
     SetDirectory,
     SetEncryption,
     SettleClaim,
+    StoreSha256,
     TakeApart,
     UnlockPath,
     UpdateGoal,
@@ -58,6 +59,7 @@ from callfs.metadata.decisions.buckets import directories, multipart, publishing
 from callfs.metadata.decisions.effects import AddInode, ChangeInode, Decision, Effect, RemoveInode
 from callfs.metadata.decisions.encryption import set_encryption
 from callfs.metadata.decisions.facts import Facts
+from callfs.metadata.decisions.file_digests import store_sha256
 from callfs.metadata.decisions.history.purge import postpone_expiry, purge
 from callfs.metadata.decisions.history.unfinished import KeepUnfinished, keep_unfinished
 from callfs.metadata.decisions.imports import begin_import, finish_import, import_records
@@ -170,6 +172,7 @@ _UNINDEXED: _Decisions = {
     UpdateGoal: update_goal,
     MarkDamaged: mark_damaged,
     RepairInline: repair_inline,
+    StoreSha256: store_sha256,
     SetEncryption: set_encryption,
     ChargeFiles: charge_files,
     AbandonBlobs: abandon_blobs,

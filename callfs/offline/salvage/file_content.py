@@ -2,22 +2,20 @@
 
 import hashlib
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from enum import Enum
 from pathlib import Path
 
 import msgspec
 from msgspec.structs import replace
 
-from callfs.backends.crc_hasher import hasher_for
 from callfs.crc_digests import is_crc_digest
 from callfs.encryption.inline import from_stored, to_stored
 from callfs.ids import is_blob_id, key_number
 from callfs.metadata.export.reader import record_problem
 from callfs.metadata.export_format import InodeRecord, fitted
+from callfs.metadata.file_digests import with_sha256_requested
 from callfs.metadata.sql.rows import ERASURE_KIND, INLINE_KIND, LOCAL_KIND, S3_KIND, placement
 from callfs.metadata.sqlite.rows import pack_id
-from callfs.metadata.storage.layout import location_of
 from callfs.metadata.storage.stored import damaged_ids, with_stored
 from callfs.model import (
     CHECKSUM_BYTES,
@@ -34,12 +32,11 @@ from callfs.model import (
     Shard,
 )
 from callfs.offline.catalog import File, blobs_needed, is_damaged_inline
-from callfs.offline.reporting import CommandFailed
 from callfs.offline.restore.cluster_content import ClusterContent
 from callfs.offline.salvage.reassembly import reassemble
 from callfs.offline.salvage.recovered_tree import RecoveredTree
 from callfs.offline.salvage.remains import BLOB_INDEX, Remains, scratch_database
-from callfs.offline.salvage.survey import MAX_READ_BYTES, LocalDisk, NodeDisk
+from callfs.offline.salvage.survey import LocalDisk, NodeDisk
 from callfs.paths import is_hidden
 from callfs.runtime.durable_files import sync_path
 from callfs.runtime.file_status import exists
@@ -179,7 +176,7 @@ class ContentFinder:
             return self._complete_inline(record, blob)
         is_readable = sum(self._ensure(file, each) for each in blob.stored_blobs()) >= blobs_needed(blob)
         if is_crc_digest(blob.sha256) and not is_hidden(file.inode.path):
-            record = replace(record, inode=replace(record.inode, blob=self._with_sha256(blob)))
+            record = replace(record, inode=with_sha256_requested(record.inode))
         # The end of a long row is in a page of its own, whose loss leaves the row's structure intact.
         if blob.shards and (len(record.content) != blob.metadata_bytes or record.content.endswith(b"\0")):
             if (saved := self._remains.saved("blob_id", blob.id)) is not None:
@@ -189,25 +186,6 @@ class ContentFinder:
             elif len(record.content) != blob.metadata_bytes or record.content.endswith(bytes(CHECKSUM_BYTES)):
                 is_readable = False
         return fitted(record), is_readable
-
-    def _with_sha256(self, part: BlobRef) -> BlobRef:
-        """Return a part that has lost its upload as the content of a file, if the disks have it intact."""
-        if part.shards:
-            result = reassemble(part, self._disks)
-            return part if result is None else replace(part, sha256=result.sha256)
-        for copy in part.copies():
-            if (disk := self._disks.get(location_of(copy))) is None:
-                continue
-            with suppress(OSError, CommandFailed):
-                crc, sha256 = hasher_for(part.sha256), hashlib.sha256()
-                for offset in range(0, copy.size, MAX_READ_BYTES):
-                    chunk = disk.read(copy.id, offset, min(MAX_READ_BYTES, copy.size - offset))
-                    crc.update(chunk)
-                    sha256.update(chunk)
-                if crc.digest() == part.sha256:
-                    replicas = tuple(replace(each, sha256=sha256.digest()) for each in part.replicas)
-                    return replace(part, sha256=sha256.digest(), replicas=replicas)
-        return part
 
     def _complete_inline(self, record: InodeRecord, blob: BlobRef) -> tuple[InodeRecord, bool]:
         if key_number(blob.id) not in (0, *self._keys.confirmed):

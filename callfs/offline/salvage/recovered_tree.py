@@ -192,7 +192,9 @@ class RecoveredTree:
         else:
             # Keep the label's digest, so that damaged content is never served as intact.
             sha256 = (label.sha256 + found.sha256[len(label.sha256) :])[: len(found.sha256)]
-            if found.error and not label.sha256:
+            if found.matches_crc:
+                sha256 = found.sha256  # as for its copies in the bucket and the encrypted ones
+            elif found.error and not label.sha256:
                 # The digest of a damaged encrypted blob is unknown. This one matches no other version.
                 sha256 = hashlib.sha256(found.id.encode()).digest()
             version = _Version(
@@ -402,7 +404,8 @@ def _age(version: _Version) -> tuple[int, str]:
 def _is_copy(damaged: _Version, intact: _Version) -> bool:
     """Return whether a damaged version once had the content of an intact one with the same path."""
     if damaged.digest_prefix:
-        return intact.blob.sha256.startswith(damaged.digest_prefix)
+        is_same_crc = intact.digest_prefix == damaged.digest_prefix
+        return is_same_crc or intact.blob.sha256.startswith(damaged.digest_prefix)
     # An encrypted label has no digest. The time in a blob ID is in milliseconds.
     return (damaged.blob.size, damaged.written_at // 1000) == (intact.blob.size, intact.written_at // 1000)
 

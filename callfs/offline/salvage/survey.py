@@ -37,6 +37,7 @@ class FoundBlob(msgspec.Struct, frozen=True):
 
     :param sha256: the digest of its current content, or zeros if it is unreadable.
     :param error: the reason why it is unreadable.
+    :param matches_crc: whether its label has a CRC digest, and the content matches that.
     """
 
     id: str
@@ -46,6 +47,7 @@ class FoundBlob(msgspec.Struct, frozen=True):
     label: Label | None = None
     shard: ShardLabel | None = None
     error: str = ""
+    matches_crc: bool = False
 
 
 class BlobSource(Protocol):
@@ -101,19 +103,19 @@ class LocalDisk:
             chunks = None if self._has_sidecar(blob_id) else self.blobs.sidecar_hasher(blob_id)
             sha256 = hash_blob_file(path, self.blobs.keys, chunks=chunks)
             self.blobs.store_sidecar(blob_id, sha256, chunks)  # it is ignored unless the metadata gets this digest
-            if isinstance(label, Label) and self._is_intact_part(blob_id, label):
-                label = msgspec.structs.replace(label, sha256=sha256)  # it becomes a file, which needs a SHA-256
+            matches_crc = isinstance(label, Label) and self._matches_crc(blob_id, label)
         except OSError as failure:
-            sha256, error = bytes(32), str(failure.strerror)
+            sha256, error, matches_crc = bytes(32), str(failure.strerror), False
         whole, shard = (None, label) if isinstance(label, ShardLabel) else (label, None)
-        return FoundBlob(blob_id, self.blobs.size(blob_id), status.st_mtime_ns // 1000, sha256, whole, shard, error)
+        size, modified_at = self.blobs.size(blob_id), status.st_mtime_ns // 1000
+        return FoundBlob(blob_id, size, modified_at, sha256, whole, shard, error, matches_crc)
 
     def _has_sidecar(self, blob_id: str) -> bool:
         """Return whether a blob has a sidecar. It must stay, because it locates any damage in the blob."""
         layout = self.blobs.layout
         return layout is not None and is_complete_sidecar(read_sidecar(layout, blob_id) or b"")
 
-    def _is_intact_part(self, blob_id: str, label: Label) -> bool:
+    def _matches_crc(self, blob_id: str, label: Label) -> bool:
         digest = label.sha256
         return is_crc_digest(digest) and hash_blob_file(self.blobs.path(blob_id), self.blobs.keys, digest) == digest
 

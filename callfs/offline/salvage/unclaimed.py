@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from callfs import paths
 from callfs.backends.interfaces import BlobDamaged, BlobMissing, IBlobBackend
+from callfs.crc_digests import is_crc_digest
 from callfs.encryption.keys import Fingerprints
 from callfs.errors import (
     BadRequest,
@@ -132,10 +133,12 @@ async def adopt_unclaimed(
 
 def _is_duplicate(found: BlobRef, existing: BlobRef | None, disks: Mapping[str, BlobSource]) -> bool:
     """Return whether a file has the same content, and the disks prove that it is intact. This call blocks."""
-    if existing is None or existing.sha256 != found.sha256:
+    if existing is None or existing.size != found.size:
+        return False
+    if existing.sha256 != found.sha256 and not is_crc_digest(existing.sha256):
         return False
     if existing.shards:
-        return reassemble(existing, disks) is not None
+        return (result := reassemble(existing, disks)) is not None and result.sha256 == found.sha256
     for copy in existing.stored_blobs():
         if disk := disks.get(location_of(copy)):
             with suppress(OSError, CommandFailed):

@@ -13,6 +13,7 @@ from twisted.logger import Logger
 
 from callfs.errors import ChecksumMismatch, InsufficientStorage
 from callfs.metadata.commands import Relocate
+from callfs.metadata.file_digests import is_same_content
 from callfs.metadata.history.items import item_path, retained_of
 from callfs.metadata.storage.layout import BUCKET, is_lost, location_of, placement_at
 from callfs.metadata.storage.stored import damaged_ids, written_at
@@ -81,7 +82,7 @@ async def find_successor(context: StorageContext, inode: Inode) -> Inode | None:
     if is_addressable(former := await former_path(context.metadata, inode.path)):
         candidates.append(await context.metadata.get(former))
     for each in filter(None, candidates):
-        if each.blob is not None and each.blob.sha256 == require_blob(inode).sha256 and not is_lost(each):
+        if is_same_content(each, inode) and not is_lost(each):
             return each
     return None
 

@@ -14,11 +14,11 @@ from callfs import paths
 from callfs.errors import BadRequest
 from callfs.fs.history_items import Item
 from callfs.metadata import user_attributes
+from callfs.metadata.file_digests import known_sha256
 from callfs.metadata.storage.layout import BUCKET, Layout, is_lost
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import (
     DEFAULT_CONTENT_TYPE,
-    BlobRef,
     ErasurePlacement,
     InlinePlacement,
     Inode,
@@ -64,7 +64,7 @@ class EntryDetails(msgspec.Struct, frozen=True, kw_only=True):
     """
     The attributes of a file that otherwise take a HEAD request.
 
-    :param sha256: the digest of the content, in hexadecimal. A recovered part of an upload may have none.
+    :param sha256: the digest of the content, in hexadecimal. An S3 multipart upload gets it in the background.
     :param headers: the stored headers, such as content-encoding.
     """
 
@@ -137,16 +137,16 @@ def details(inode: Inode, principal: Principal) -> EntryDetails | UnsetType:
         return UNSET
     stored = inode.headers or {}
     return EntryDetails(
-        sha256=sha256_field(inode.blob),
+        sha256=sha256_field(inode),
         tags=user_attributes.tags_in(stored),
         metadata=user_attributes.metadata_in(stored),
         headers={name: header_text(stored[name]) for name in map(str.lower, STORED_HEADERS) if name in stored},
     )
 
 
-def sha256_field(blob: BlobRef) -> str | UnsetType:
-    """Return the SHA-256 of content in hexadecimal, if it is known."""
-    sha256 = blob.known_sha256()
+def sha256_field(file: Inode) -> str | UnsetType:
+    """Return the SHA-256 of a file in hexadecimal, if it is known."""
+    sha256 = known_sha256(file)
     return UNSET if sha256 is None else sha256.hex()
 
 
@@ -310,7 +310,7 @@ def file_headers(inode: Inode, instance_id: str) -> dict[str, str]:
     if (storage := backend_and_instance(inode, instance_id)) is not None:
         headers["X-CallFS-Backend"], headers["X-CallFS-Instance-ID"] = storage
     if inode.blob is not None:
-        if (sha256 := inode.blob.known_sha256()) is not None:
+        if (sha256 := known_sha256(inode)) is not None:
             headers["Repr-Digest"] = repr_digest(sha256)
         if inode.blob.shards:
             headers |= tolerance_header(inode)

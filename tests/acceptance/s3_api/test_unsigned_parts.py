@@ -21,6 +21,7 @@ from tests.support.daemon import callfs
 from tests.support.damage import flip
 from tests.support.encryption import enable, encryption, flip_bit
 from tests.support.s3_api import new_bucket, refused, s3_client, target_of
+from tests.support.waiting import eventually
 
 PARTS = with_fixed_crc(FIRST), with_fixed_crc(FIRST[::-1])
 """Different content with the same size and CRC."""
@@ -44,7 +45,9 @@ def check_completion(upload, node, *parts):
 
 
 def check_file(node, path, content):
-    answer = node.client("carol").get(path)
+    client = node.client("carol")
+    eventually(lambda: client.request("HEAD", f"/v1/files{path}").get("Repr-Digest"), what="the SHA-256")
+    answer = client.get(path)
     assert answer.body == content
     assert answer["Repr-Digest"] == repr_digest(hashlib.sha256(content).digest())
 

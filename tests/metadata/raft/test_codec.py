@@ -22,7 +22,7 @@ from callfs.metadata.raft.codec import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "8b4329efd1bc07ede16873e62ea1d5db6092c002afd3b9e76d75ae93a3ecc379"
+WIRE_FORMAT = "c0206885e7dbde1bdd94a0951a9884187e51521da4287e679174ef65eb6850d1"
 """
 Of all kinds and their fields. A change needs a new format, and perhaps a conversion in
 ``callfs/migrations/raft/commands.py``; see "Change the format" in ``docs/extending.rst``. Then update this digest.

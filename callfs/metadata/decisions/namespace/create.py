@@ -257,6 +257,7 @@ def _new_file(command: CreateFile | PutFile, lookup: PathLookup, facts: Facts) -
         inode = system_attributes.with_attribute(inode, system_attributes.IGNORED_MODE, BY_UPLOAD)
     inode = admit_write(command, inode, None, lookup.ancestors, facts)
     inode = with_written_goal(command, inode, None, lookup.ancestors)
+    inode = _with_sha256_request(command, inode)
     inode, versioned = _versioned(command, inode, lookup, facts)
     inode = _with_requested_acl(command, inode, lookup)
     return _creation(
@@ -292,6 +293,7 @@ def _replace_content(command: PutFile, old: Inode, old_blob: BlobRef, lookup: Pa
     )
     inode = admit_write(command, inode, old, lookup.ancestors, facts)
     inode = with_written_goal(command, inode, old, lookup.ancestors)
+    inode = _with_sha256_request(command, inode)
     inode, versioned = _versioned(command, inode, lookup, facts)
     retention = replaced_retention(facts, command.at, command.garbage_not_before_at)
     heir, retaining = None, list[Effect]()
@@ -311,6 +313,11 @@ def _replace_content(command: PutFile, old: Inode, old_blob: BlobRef, lookup: Pa
 def _with_requested_acl(command: _Write, inode: Inode, lookup: PathLookup) -> Inode:
     request = command.headers and command.headers.get(system_attributes.PUBLIC)
     return with_public_acl(command.principal, (*lookup.ancestors, inode), request) if request else inode
+
+
+def _with_sha256_request(command: CreateFile | PutFile, inode: Inode) -> Inode:
+    request = command.headers and command.headers.get(system_attributes.SHA256)
+    return system_attributes.with_attribute(inode, system_attributes.SHA256, request) if request else inode
 
 
 def _versioned(

@@ -136,8 +136,8 @@ class FileResource:
         """
         Read a file, or list a directory.
 
-        The X-CallFS headers have the entry's attributes, and Repr-Digest has a file's SHA-256. X-CallFS-Lost marks
-        a file that is known to have no intact content.
+        The X-CallFS headers have the entry's attributes, and Repr-Digest has a file's SHA-256 once it is known.
+        X-CallFS-Lost marks a file that is known to have no intact content.
         """
         disposition = download.disposition_of(request)
         if request.parameters:

@@ -78,7 +78,7 @@ def build_manifest(inode: Inode, base_url: str, instance_id: str) -> Manifest:
         original_size=blob.size,
         erasure_profile=Profile(placement.data_shards, placement.parity_shards, shard_size, placement.chunk_size),
         codec=CODEC,
-        sha256=sha256_field(blob),
+        sha256=sha256_field(inode),
         tolerance=erasure_tolerance(inode),
         shards=[
             ShardEntry(
