@@ -1,8 +1,10 @@
 """Random identifiers. Randomness comes from a ``token_bytes`` argument, which in the daemon is the kernel's."""
 
 import re
+import zlib
 from collections.abc import Callable, Iterable
 from functools import lru_cache
+from typing import NamedTuple
 
 TokenBytes = Callable[[int], bytes]
 
@@ -17,6 +19,11 @@ _RANDOM_BYTES = 10
 _BLOB_ID_LENGTH = 26
 _UPLOAD_PREFIX_LENGTH = 18
 _BLOB_ID = re.compile(rf"[{_CROCKFORD}]{{{_BLOB_ID_LENGTH}}}")
+_SLOT_FLAG = 16
+"""The bit of a blob ID's second digit that marks a :class:`Slot`. In a time, it would mean the year 2527."""
+_SLOT_UNIT_BYTES = 256 * 1024
+_SLOT_FIELD_BITS = 15
+_MIN_SLOT_BYTES = 5 * 1024 * 1024
 
 
 def new_inode_id(now: int, token_bytes: TokenBytes) -> str:
@@ -49,7 +56,7 @@ def new_blob_id(now: int, token_bytes: TokenBytes) -> str:
     """
     Return a new blob ID in the format of a lowercase ULID.
 
-    The ID is the key number 0, a 45-bit time in milliseconds and 80 random bits, in Crockford's base 32.
+    Its base 32 digits hold the key number 0, a zero bit, a 44-bit time in milliseconds and 80 random bits.
 
     :param now: the current timestamp, by which the IDs sort. This keeps new blobs adjacent in listings.
     """
@@ -115,10 +122,72 @@ def page_around(blob_id: str) -> tuple[str, int]:
 
 def blob_created_at(blob_id: str) -> int:
     """Return the timestamp encoded in a blob ID, with millisecond precision."""
+    return _number_of(blob_id[1:-16]) % (1 << 44) * 1000  # without the key number, the flag and the random bits
+
+
+def _number_of(digits: str) -> int:
     number = 0
-    for character in blob_id[1:-16]:  # without the key number and the 80 random bits
+    for character in digits:
         number = number << 5 | _CROCKFORD.index(character)
-    return number * 1000
+    return number
+
+
+def _digits_of(number: int, count: int) -> str:
+    return "".join(_CROCKFORD[number >> 5 * place & 31] for place in reversed(range(count)))
+
+
+class Slot(NamedTuple):
+    """
+    The range of a file that a part of a multipart upload occupies; see :mod:`callfs.backends.localfs.slots`.
+
+    The ID of the part's blob has a flag, and holds the slot in place of 50 of its random bits.
+
+    :param group: four digits that the parts of an upload share. Two uploads with the same ones only lose time.
+    :param number: the number of slots that precede this one.
+    """
+
+    group: str
+    number: int
+    size: int
+
+    @property
+    def offset(self) -> int:
+        """The start of the range."""
+        return self.number * self.size
+
+    def range_in(self, file_bytes: int) -> tuple[int, int]:
+        """Return the offset and size of the part in a file, which is shared unless it has just the part's size."""
+        offset = 0 if file_bytes == self.size else self.offset
+        return offset, max(0, min(self.size, file_bytes - offset))
+
+
+def slot_for(upload_id: str, number: int, size: int) -> Slot | None:
+    """Return the slot for a part that follows ``number`` others, or ``None`` if its size allows none."""
+    if size % _SLOT_UNIT_BYTES or not _MIN_SLOT_BYTES <= size < _SLOT_UNIT_BYTES << _SLOT_FIELD_BITS:
+        return None
+    return Slot(_digits_of(zlib.crc32(upload_id.encode()), 4), number, size)
+
+
+def with_slot(blob_id: str, slot: Slot | None) -> str:
+    """Return a new blob's ID with a slot, if there is one and the blob is plaintext."""
+    if slot is None or key_number(blob_id):
+        return blob_id
+    flagged = _CROCKFORD[_CROCKFORD.index(blob_id[1]) | _SLOT_FLAG]
+    place = _digits_of(slot.number << _SLOT_FIELD_BITS | slot.size // _SLOT_UNIT_BYTES, 6)
+    return blob_id[0] + flagged + blob_id[2:14] + slot.group + place + blob_id[24:]
+
+
+def slot_of(name: str) -> Slot | None:
+    """Return the slot of the blob with a name, or ``None`` if it has none."""
+    if not "0" + _CROCKFORD[_SLOT_FLAG] <= name < "1" or not is_blob_id(name):
+        return None
+    number, units = divmod(_number_of(name[18:24]), 1 << _SLOT_FIELD_BITS)
+    return Slot(name[14:18], number, units * _SLOT_UNIT_BYTES)
+
+
+def content_range(name: str, file_bytes: int) -> tuple[int, int]:
+    """Return the offset and size of the stored content of a blob, given the size of its file."""
+    return (0, file_bytes) if (slot := slot_of(name)) is None else slot.range_in(file_bytes)
 
 
 def time_prefix(at: int, number: int) -> str:

@@ -9,6 +9,7 @@ from callfs.backends.interfaces import (
     IBlobBackend,
     ICopyingBackend,
     IJoiningBackend,
+    IJoiningDisk,
     IRangeBackend,
     ISidecarBackend,
     IStagedBlob,
@@ -23,7 +24,14 @@ from callfs.telemetry.waits import Cause, counted
 Observe = Callable[[str, str, float], None]
 """Callback that receives the backend name, the operation and its duration in seconds, on success and on failure."""
 
-_OPERATIONS = {"list_blobs": "list", "store": "commit", "sync": "commit", "open_range": "open", "join": "copy"}
+_OPERATIONS = {
+    "list_blobs": "list",
+    "store": "commit",
+    "sync": "commit",
+    "open_range": "open",
+    "join": "copy",
+    "join_parts": "copy",
+}
 """Metric labels for the methods that are not reported under their own name."""
 
 # Individual writes are too small and too frequent to be worth measuring. Sidecars belong to other operations.
@@ -65,6 +73,7 @@ def instrumented_backend(backend: IBlobBackend, observe: Observe, now_seconds: C
         IBlobBackend,
         ICopyingBackend,
         IJoiningBackend,
+        IJoiningDisk,
         IRangeBackend,
         ILabelingBackend,
         ISidecarBackend,

@@ -7,7 +7,7 @@ the commit. After the commit it is durable and never changes.
 
 import enum
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from typing import Protocol
+from typing import Annotated, Protocol
 
 import msgspec
 from twisted.internet.defer import Deferred, fail, succeed
@@ -15,6 +15,7 @@ from zope.interface import Attribute, Interface, implementer
 
 from callfs.backends.shared_digest import SharedDigest
 from callfs.backends.sidecars import Checksums
+from callfs.crc_digests import NONCE_BYTES
 from callfs.errors import PeerUnavailable
 from callfs.model import ByteRange
 from callfs.runtime.downloads import Suspension
@@ -356,6 +357,45 @@ class IJoiningBackend(Interface):
         :param sources: the ID and size of each blob.
         :return: false if nothing was created, because a source is missing or the backend refuses these sources.
         :raises callfs.errors.PeerUnavailable: the backend is temporarily unavailable.
+        """
+
+
+class Part(msgspec.Struct, frozen=True, array_like=True):
+    """A plaintext blob of more than one chunk, with the size and digest that the metadata has for it."""
+
+    id: str
+    size: int
+    sha256: bytes
+
+
+class Joining(msgspec.Struct, frozen=True):
+    """
+    The content of a new blob, as parts that are on the same disk.
+
+    :param tail: content of at most one chunk, which follows the parts.
+    :param nonce: the nonce of the new blob's CRC digest.
+    """
+
+    parts: Annotated[list[Part], msgspec.Meta(min_length=1)]
+    tail: bytes
+    nonce: Annotated[bytes, msgspec.Meta(min_length=NONCE_BYTES, max_length=NONCE_BYTES)]
+
+    @property
+    def size(self) -> int:
+        """The size of the content."""
+        return sum(part.size for part in self.parts) + len(self.tail)
+
+
+class IJoiningDisk(Interface):
+    """A node's disk, which can join the parts of an upload without hashing them."""
+
+    def join_parts(blob_id: str, joining: Joining) -> Deferred[CommittedBlob | None]:
+        """
+        Commit a plaintext blob with a CRC digest. The parts remain. Only a call to another node may be cancelled.
+
+        :return: ``None`` if nothing was created, because a part or its sidecar is missing or damaged.
+        :raises callfs.errors.InsufficientStorage: there is not enough free space.
+        :raises callfs.errors.PeerUnavailable: the node is temporarily unavailable.
         """
 
 

@@ -21,7 +21,9 @@ _MAGIC = b"CFSSUM01"
 _HEADER = struct.Struct(">8sQ32s")
 _CRC_BYTES = 4
 
-crc32: Callable[[bytes | memoryview, int], int] = anycrc.Model("CRC32").calc
+_CRC32 = anycrc.Model("CRC32")
+
+crc32: Callable[[bytes | memoryview, int], int] = _CRC32.calc
 """
 Return the CRC of data, given the CRC of the preceding data, or 0 at the start.
 
@@ -59,6 +61,14 @@ class Checksums(msgspec.Struct, frozen=True):
             count += length
         return count
 
+    def crc(self) -> int:
+        """Return the CRC-32 of the whole blob."""
+        crc, remaining = 0, self.size
+        for (chunk_crc,) in struct.iter_unpack(">I", self.packed):
+            crc = _CRC32.combine(crc, chunk_crc, min(self.chunk_bytes, remaining))
+            remaining -= self.chunk_bytes
+        return crc
+
     def sidecar(self, sha256: bytes) -> bytes | None:
         """Return the sidecar of the blob, which has the given digest, or ``None`` if it needs none."""
         if self.size <= CHUNK_BYTES:
@@ -86,6 +96,13 @@ class ChunkHasher:
             if self.size % CHUNK_BYTES == 0:
                 self._complete += self._crc.to_bytes(_CRC_BYTES)
                 self._crc = 0
+
+    def extend(self, known: Checksums) -> None:
+        """Add content whose checksums are known. Both it and the content so far must consist of whole chunks."""
+        assert not self.size % CHUNK_BYTES
+        assert not known.size % CHUNK_BYTES
+        self._complete += known.packed
+        self.size += known.size
 
     def digest(self) -> bytes:
         """Return the checksums of the content so far."""
@@ -117,17 +134,17 @@ class BlobHasher:
 
     def __init__(self, sha256: Sha256 | None = None) -> None:
         self._sha256 = sha256 or hashlib.sha256()
-        self._chunks = ChunkHasher()
+        self.chunks = ChunkHasher()
 
     @property
     def size(self) -> int:
         """The number of bytes hashed."""
-        return self._chunks.size
+        return self.chunks.size
 
     def update(self, data: bytes | memoryview, /) -> None:
         """Add the next part of the content."""
         self._sha256.update(data)
-        self._chunks.update(data)
+        self.chunks.update(data)
 
     def digest(self) -> bytes:
         """Return the SHA-256 of the content so far."""
@@ -136,12 +153,12 @@ class BlobHasher:
     def copy(self) -> BlobHasher:
         """Return an independent hasher with the same state."""
         other = BlobHasher()
-        other._sha256, other._chunks = self._sha256.copy(), self._chunks.copy()
+        other._sha256, other.chunks = self._sha256.copy(), self.chunks.copy()
         return other
 
     def checkpoint(self) -> Callable[[], None]:
         """See :meth:`ChunkHasher.checkpoint`."""
-        sha256, restore_chunks = self._sha256.copy(), self._chunks.checkpoint()
+        sha256, restore_chunks = self._sha256.copy(), self.chunks.checkpoint()
 
         def restore() -> None:
             self._sha256 = sha256
@@ -151,7 +168,7 @@ class BlobHasher:
 
     def sidecar(self) -> bytes | None:
         """Return the sidecar of the content so far, or ``None`` if it needs none."""
-        return self._chunks.sidecar(self.digest()) if self.size > CHUNK_BYTES else None
+        return self.chunks.sidecar(self.digest()) if self.size > CHUNK_BYTES else None
 
 
 def is_complete_sidecar(sidecar: bytes) -> bool:

@@ -138,11 +138,13 @@ def build_local_disk(
     failpoint: Failpoint,
     keys: Keyring,
     reclaimer: Reclaimer,
+    started_seconds: float,
 ) -> LocalDisk | None:
     """
     Build the local disk backend, or return ``None`` if ``backend.localfs_root_path`` is empty.
 
     :param queries: threads that stay available while every thread of ``pool`` is waiting for the disk.
+    :param started_seconds: when the node started, which tells its runs apart.
     """
     path = config.backend.localfs_root_path
     if path is None:
@@ -156,6 +158,7 @@ def build_local_disk(
         reclaimer=reclaimer,
         failpoint=failpoint,
         keys=keys,
+        run=f"{started_seconds:.9f}",
     )
     encrypted = encrypted_backend(blobs, keys, ThreadRunner(reactor, pool))
     root = DataDirectory(path, secrets.token_bytes)

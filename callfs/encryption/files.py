@@ -25,7 +25,7 @@ from callfs.encryption.messages import (
     plaintext_size,
     stored_range,
 )
-from callfs.ids import key_number, with_key_number
+from callfs.ids import content_range, key_number, slot_of, with_key_number
 
 ReadAt = Callable[[int, int], bytes]
 """A function that takes an offset and a length, and returns that part of a file. It raises ``OSError``."""
@@ -71,7 +71,11 @@ def open_blob_file(path: os.PathLike[str] | str, keys: Keyring) -> Iterator[Read
     key = keys.key(number) if (number := key_of(name := name_in(path))) else None
     descriptor = os.open(path, _READ_FLAGS)
     try:
-        yield read_at(descriptor, key, context_of("blob", name))
+        if slot_of(name):
+            start, size = content_range(name, os.fstat(descriptor).st_size)
+            yield lambda offset, length: os.pread(descriptor, max(0, min(length, size - offset)), start + offset)
+        else:
+            yield read_at(descriptor, key, context_of("blob", name))
     finally:
         os.close(descriptor)
 

@@ -19,7 +19,7 @@ from callfs.backends.sidecars import CHUNK_BYTES, ChunkHasher
 from callfs.encryption.files import blob_writer, digest_name, key_of, name_in, open_blob_file
 from callfs.encryption.keys import Keyring
 from callfs.encryption.messages import plaintext_size
-from callfs.ids import is_blob_id, with_key_number
+from callfs.ids import content_range, is_blob_id, slot_of, with_key_number
 from callfs.model import BlobRef, Shard, encrypted_size
 from callfs.runtime.file_owner import copy_owner, is_readable_by_owner
 from callfs.runtime.file_status import exists, lexists
@@ -110,7 +110,7 @@ class BlobTree:
 
     def size(self, blob_id: str) -> int:
         """Return the size of a blob, or that of its file if no encrypted blob can have it."""
-        stored = os.lstat(self.location(blob_id)).st_size
+        _, stored = content_range(self.name_of(blob_id), os.lstat(self.location(blob_id)).st_size)
         size = plaintext_size(stored) if self.key or key_of(blob_id) else None
         return stored if size is None else size
 
@@ -121,7 +121,7 @@ class BlobTree:
         except OSError:
             return False
         stored = encrypted_size(size) if self.key or key_of(blob_id) else size
-        return status.st_size == stored and stat.S_ISREG(status.st_mode)
+        return content_range(self.name_of(blob_id), status.st_size)[1] == stored and stat.S_ISREG(status.st_mode)
 
     def is_intact(
         self, blob: BlobRef | Digest, path: Path | str | None = None, chunks: ChunkHasher | None = None
@@ -250,12 +250,12 @@ class BlobTree:
                 yield plaintext
 
     def _needs_conversion(self, blob_id: str, source: Path | str) -> bool:
-        """Return whether a file cannot be used as it is, because a message is bound to its name."""
+        """Return whether a file cannot be used as it is, because it is shared or a message is bound to its name."""
         name, other = self.name_of(blob_id), name_in(source)
-        return name != other and bool(key_of(name) or key_of(other))
+        return bool(slot_of(other)) or (name != other and bool(key_of(name) or key_of(other)))
 
     def _convert(self, source: Path, target: Path) -> None:
-        """Copy the plaintext, the label and the time of a blob's file to a file with another key."""
+        """Copy the plaintext, the label and the time of a blob to a file of its own, whose key may differ."""
         name, hasher = name_in(target), hashlib.sha256()
         with self._create(target) as file:
             for chunk in _chunks(source, self.keys):

@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from twisted.internet.defer import Deferred
 from zope.interface import implementer
 
+from callfs.backends.crc_hasher import CrcHasher
 from callfs.backends.interfaces import (
     BlobMissing,
     BlobStat,
@@ -13,12 +14,14 @@ from callfs.backends.interfaces import (
     Hasher,
     IBlobBackend,
     IBlobReader,
+    IJoiningDisk,
     ISidecarBackend,
     IStagedBlob,
+    Joining,
 )
 from callfs.backends.localfs.disk import no_space_error
 from callfs.backends.shared_digest import SharedDigest, new_sha256
-from callfs.backends.sidecars import ChunkHasher
+from callfs.backends.sidecars import ChunkHasher, parse_sidecar
 from callfs.backends.whole_blobs import store_in_steps
 from callfs.runtime.deferreds import returns_deferred
 
@@ -100,7 +103,7 @@ class _MemoryBlobReader:
         self._data = None
 
 
-@implementer(IBlobBackend, ISidecarBackend)
+@implementer(IBlobBackend, IJoiningDisk, ISidecarBackend)
 class MemoryBackend:
     """
     Keeps what the port promises but durability.
@@ -135,6 +138,20 @@ class MemoryBackend:
     def store(self, blob_id: str, data: bytes, sha256: SharedDigest | None = None) -> Deferred[CommittedBlob]:
         """See :meth:`IBlobBackend.store`."""
         return store_in_steps(self, blob_id, data)
+
+    @returns_deferred
+    async def join_parts(self, blob_id: str, joining: Joining) -> CommittedBlob | None:
+        data = bytearray()
+        for part in joining.parts:
+            checksums = parse_sidecar(await self.read_sidecar(part.id), part.size, part.sha256)
+            found = self._blobs.get(part.id)
+            if checksums is None or found is None or checksums.intact_bytes(0, found.data) != part.size:
+                return None
+            data += found.data
+        self.check_room(len(joining.tail))
+        (crc := CrcHasher(joining.nonce)).update(data := data + joining.tail)
+        self.publish(blob_id, bytes(data), crc.digest())
+        return CommittedBlob(size=len(data), sha256=crc.digest())
 
     @returns_deferred
     async def open(self, blob_id: str) -> IBlobReader:

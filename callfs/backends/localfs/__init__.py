@@ -7,6 +7,8 @@ The backend that stores blobs on the local disk.
 ``upload.py``           Staged blobs: buffering of writes on the reactor thread
 ``staged_file.py``      The blocking file operations of a staged blob
 ``kernel_copy.py``      Appends a blob to a staged file in the kernel
+``slots.py``            Writes the parts of an upload at their final offsets
+``joining.py``          Joins the parts of an upload without hashing them
 ``commits.py``          Group commit of staged files
 ``reservations.py``     Counts the space that the node's processes have reserved
 ``syncfs.py``           Flushes many files with one ``syncfs`` call

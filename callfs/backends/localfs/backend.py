@@ -21,15 +21,19 @@ from callfs.backends.interfaces import (
     Hasher,
     IBlobBackend,
     IBlobReader,
+    IJoiningDisk,
     ISidecarBackend,
     IStagedBlob,
     ISyncingBackend,
+    Joining,
 )
 from callfs.backends.labels import ILabelingBackend, ShardLabel
+from callfs.backends.localfs import slots
 from callfs.backends.localfs.backup_hold import hold_for_backup
 from callfs.backends.localfs.commits import GroupCommitter
 from callfs.backends.localfs.disk import FreeSpace, Reclaimer, ReservationRefused, translate_read_error
 from callfs.backends.localfs.fsync import DirectoryFsync
+from callfs.backends.localfs.joining import Join
 from callfs.backends.localfs.labels import replace_path, write_shard_label
 from callfs.backends.localfs.layout import BlobLayout
 from callfs.backends.localfs.partial_uploads import LocalPartialUploadStore
@@ -37,13 +41,13 @@ from callfs.backends.localfs.reader import LocalBlobReader, read_cached_start
 from callfs.backends.localfs.sidecar_files import delete_sidecar, read_sidecar, write_sidecar
 from callfs.backends.localfs.staged_file import Disk, StagedFile
 from callfs.backends.localfs.syncfs import SyncfsFlusher
-from callfs.backends.localfs.system_calls import READ_FLAGS, Allocator, CachedOpener, open_blob
+from callfs.backends.localfs.system_calls import READ_FLAGS, Allocator, CachedOpener
 from callfs.backends.localfs.upload import FLUSH_BYTES, LocalStagedBlob
 from callfs.backends.shared_digest import SharedDigest
 from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.encryption.keys import Keyring
 from callfs.errors import CallFSError
-from callfs.ids import is_blob_id
+from callfs.ids import content_range, is_blob_id, key_number, slot_of
 from callfs.runtime.deferreds import release_if_cancelled, returns_deferred, shielded
 from callfs.runtime.durable_files import sync_path
 from callfs.runtime.failpoints import Failpoint, no_failpoint
@@ -61,7 +65,7 @@ _MAX_PRELOADED_BYTES = CHUNK_BYTES
 _MIN_FLUSH_BYTES = 128 * 1024
 
 
-@implementer(ILabelingBackend)
+@implementer(ILabelingBackend, IJoiningDisk)
 @implementer(IBlobBackend, ISidecarBackend, ISyncingBackend)
 class LocalBackend:
     """
@@ -75,6 +79,7 @@ class LocalBackend:
     :param failpoint: called at each step of a write, in the thread that performs it.
     :param linux_calls: whether to use Linux-specific system calls if the kernel and file system support them.
     :param keys: the keys for labels. Content is encrypted by :mod:`callfs.backends.encrypted`.
+    :param run: see :class:`callfs.backends.localfs.layout.BlobLayout`.
     :ivar space: the free space accounting for the disk.
     :ivar partial_uploads: the storage for resumable uploads, on the same disk.
     :ivar staged_elsewhere: returns the IDs of the blobs that other processes of this node are writing.
@@ -94,13 +99,14 @@ class LocalBackend:
         failpoint: Failpoint = no_failpoint,
         linux_calls: bool = True,
         keys: Keyring | None = None,
+        run: str = "",
     ) -> None:
         directory_sync = DirectoryFsync()
         self._now = now
         self._reactor = reactor
         self._jobs = ThreadRunner(reactor, pool)
         self._directory_sync = directory_sync
-        self._layout = BlobLayout(root, directory_sync)
+        self._layout = BlobLayout(root, directory_sync, run)
         self.space = FreeSpace(str(root), min_free_bytes, reclaimer)
         self.blob_path = self._layout.blob_path
         self._disk = Disk(self._layout, directory_sync, self.space, Allocator(linux_calls), failpoint, now, keys)
@@ -121,7 +127,12 @@ class LocalBackend:
         """See :meth:`IBlobBackend.stage`. The file of a small blob is not created until the commit."""
         if not is_blob_id(blob_id) or blob_id in self._staged:
             return fail(ValueError(f"invalid or duplicate ID for a new blob: {blob_id!r}"))
-        file = StagedFile(self._disk, blob_id, declared_size, hashers, sha256)
+        staged = self._register(blob_id, StagedFile(self._disk, blob_id, declared_size, hashers, sha256))
+        if (declared_size or 0) <= FLUSH_BYTES and self.space.has_ample_space(declared_size or 0):
+            return succeed(staged)
+        return release_if_cancelled(self._prepare(staged), lambda late: late.abort())
+
+    def _register(self, blob_id: str, file: StagedFile) -> LocalStagedBlob:
         staged = LocalStagedBlob(
             blob_id,
             file,
@@ -133,9 +144,15 @@ class LocalBackend:
             lambda: len(self._staged) == 1,
         )
         self._staged[blob_id] = staged
-        if (declared_size or 0) <= FLUSH_BYTES and self.space.has_ample_space(declared_size or 0):
-            return succeed(staged)
-        return release_if_cancelled(self._prepare(staged), lambda late: late.abort())
+        return staged
+
+    def join_parts(self, blob_id: str, joining: Joining) -> Deferred[CommittedBlob | None]:
+        """See :meth:`IJoiningDisk.join_parts`. This implementation shields itself from cancellation."""
+        ids = (blob_id, *(part.id for part in joining.parts))
+        if not all(map(is_blob_id, ids)) or any(map(key_number, ids)) or blob_id in self._staged:
+            return fail(ValueError(f"invalid or duplicate ID for a joined blob or its parts: {blob_id!r}"))
+        join = Join(self._disk, self._jobs, blob_id, joining)
+        return shielded(join.run(self._register(blob_id, join.file)))
 
     def store(self, blob_id: str, data: bytes, sha256: SharedDigest | None = None) -> Deferred[CommittedBlob]:
         """See :meth:`IBlobBackend.store`."""
@@ -161,7 +178,7 @@ class LocalBackend:
             return fail(BlobMissing(blob_id))
         path = self._layout.blob_path(blob_id)
         try:
-            fd = self._opener.open(path)
+            fd = None if slot_of(blob_id) else self._opener.open(path)
             if fd is not None:
                 return succeed(self._reader(path, fd))
         except FileNotFoundError:
@@ -259,7 +276,9 @@ class LocalBackend:
         """See :meth:`IBlobBackend.remove_stale_staged`."""
         active = frozenset(await self.staged_elsewhere())
         directory = self._layout.staging
-        return await shielded(self._remove_old("remove_stale_staged", directory, before_at, active))
+        removed = await shielded(self._remove_old("remove_stale_staged", directory, before_at, active))
+        await shielded(self._write_job("remove_stale_staged", directory, slots.remove_unused, self._layout))
+        return removed
 
     @returns_deferred
     async def close(self) -> None:
@@ -285,8 +304,9 @@ class LocalBackend:
         if not stat.S_ISREG(status.st_mode):
             os.close(fd)
             raise translate_read_error(OSError("not a regular file"), "open", path)
-        reader = LocalBlobReader(path, fd, status.st_size, self._jobs, self._linux_calls)
-        if status.st_size > _MAX_PRELOADED_BYTES or (content := reader.cached()) is None:
+        start, size = content_range(os.path.basename(path), status.st_size)
+        reader = LocalBlobReader(path, fd, size, self._jobs, self._linux_calls, start)
+        if size > _MAX_PRELOADED_BYTES or (content := reader.cached()) is None:
             return reader
         reader.close()
         return ContentReader(content)
@@ -298,7 +318,7 @@ class LocalBackend:
 
     @returns_deferred
     async def _open(self, path: str) -> IBlobReader:
-        fd = await self._read_job("open", path, open_blob, path)
+        fd = await self._read_job("open", path, slots.open_content, path)
         return self._reader(path, fd)
 
     @returns_deferred
@@ -336,14 +356,17 @@ class LocalBackend:
 
     def _delete(self, blob_id: str) -> None:
         path = self._layout.blob_path(blob_id)
-        try:
-            if not hold_for_backup(self._layout.root, path):
-                os.unlink(path)
-        except FileNotFoundError:
-            return
-        finally:
-            delete_sidecar(self._layout, blob_id)
-        self._directory_sync.sync(self._layout.shard_path(blob_id))
+        is_held = hold_for_backup(self._layout.root, path)
+        with slots.freeing(self._layout, self._disk.allocator, blob_id) as free_slot:
+            try:
+                if not is_held:
+                    os.unlink(path)
+            except FileNotFoundError:
+                return
+            finally:
+                delete_sidecar(self._layout, blob_id)
+            self._directory_sync.sync(self._layout.shard_path(blob_id))
+            free_slot()
 
     def _set_aside(self, blob_id: str) -> None:
         """

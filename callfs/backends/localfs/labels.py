@@ -6,6 +6,8 @@ the content's digest. A shard has a :class:`callfs.backends.labels.ShardLabel` i
 that it is never mistaken for a whole file. If the metadata and all its backups are lost,
 ``callfs fsck --rebuild-metadata`` uses the labels to recover the files.
 
+A part with a slot has no label, because its file may be that of other blobs too.
+
 The label of an encrypted blob is a message under the same key, in an attribute with the suffix ``.encrypted``.
 """
 
@@ -17,7 +19,7 @@ import msgspec
 from callfs.backends.labels import ShardLabel
 from callfs.encryption.keys import Keyring
 from callfs.encryption.messages import MessageDamaged, context_of, decrypt, encrypt
-from callfs.ids import key_number
+from callfs.ids import key_number, slot_of
 from callfs.runtime.written_file import WrittenFile
 from callfs.runtime.written_file import current_file as current_file
 
@@ -99,7 +101,8 @@ def read_label(path: str, keys: Keyring | None = None) -> Label | ShardLabel | N
     :raises OSError: the file cannot be read.
     :raises callfs.errors.KeyUnavailable: the label is encrypted, and its key is not confirmed.
     """
-    for attribute, decode in ((_SHARD_ATTRIBUTE, _decode_shard), (_ATTRIBUTE, _decode)):
+    attributes = ((_SHARD_ATTRIBUTE, _decode_shard), (_ATTRIBUTE, _decode))
+    for attribute, decode in () if slot_of(os.path.basename(path)) else attributes:
         with suppress(msgspec.DecodeError, UnicodeDecodeError, OSError, MessageDamaged):
             return decode(_get(path, attribute, os.path.basename(path), keys or Keyring()))
     os.lstat(path)
@@ -107,6 +110,8 @@ def read_label(path: str, keys: Keyring | None = None) -> Label | ShardLabel | N
 
 
 def _set(file: str | int, attribute: str, blob_id: str, keys: Keyring, data: bytes) -> None:
+    if slot_of(blob_id):
+        return
     if number := key_number(blob_id):
         data = encrypt(keys.key(number), context_of(_USES[attribute], blob_id), data)
     os.setxattr(file, f"{attribute}.encrypted" if number else attribute, data)

@@ -8,6 +8,7 @@ quarantine, and ``sums/<2>/<id>`` is a blob's sidecar. File operations in this m
 import heapq
 import os
 import re
+import secrets
 import stat
 import threading
 from collections.abc import Callable, Iterator
@@ -17,7 +18,7 @@ from twisted.logger import Logger
 
 from callfs.backends.interfaces import BlobStat
 from callfs.backends.localfs.fsync import DirectoryFsync
-from callfs.ids import is_blob_id
+from callfs.ids import content_range, is_blob_id
 from callfs.runtime.durable_files import make_directory
 from callfs.runtime.file_status import is_directory
 
@@ -33,11 +34,13 @@ class BlobLayout:
 
     :param root: the data directory. It must already exist, so that an unmounted disk is not mistaken for an empty
         one.
+    :param run: text that is the same in all processes of a node, and changes with each start.
     """
 
     _log = Logger()
 
-    def __init__(self, root: Path, directory_sync: DirectoryFsync) -> None:
+    def __init__(self, root: Path, directory_sync: DirectoryFsync, run: str = "") -> None:
+        self.run = run or secrets.token_hex(8)
         self.root = str(root)
         self.blobs = str(root / "blobs")
         self.staging = str(root / "staging")
@@ -225,7 +228,8 @@ def _stat(blob_id: str, path: str) -> BlobStat:
     status = os.lstat(path)
     if not stat.S_ISREG(status.st_mode):
         raise FileNotFoundError(2, "not a regular file", blob_id)
-    return BlobStat(id=blob_id, size=status.st_size, modified_at=status.st_mtime_ns // 1000)
+    _, size = content_range(blob_id, status.st_size)
+    return BlobStat(id=blob_id, size=size, modified_at=status.st_mtime_ns // 1000)
 
 
 def _stat_listed(blob_id: str, path: str) -> BlobStat | None:

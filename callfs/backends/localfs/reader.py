@@ -34,9 +34,13 @@ class LocalBlobReader:
     :param path: the path of the file, for log messages.
     :param fd: the open file. The reader takes ownership of it.
     :param inline: whether to try the page cache (``preadv2`` with ``RWF_NOWAIT`` on Linux) before using a thread.
+    :param start: the offset of the content in the file.
     """
 
-    def __init__(self, path: str, fd: int, size: int, jobs: ThreadRunner, inline: bool = True) -> None:
+    def __init__(
+        self, path: str, fd: int, size: int, jobs: ThreadRunner, inline: bool = True, start: int = 0
+    ) -> None:
+        self._start = start
         self.size = size
         self._path = path
         self._fd = fd
@@ -60,7 +64,7 @@ class LocalBlobReader:
         return content if len(content) == self.size else None
 
     def fileno(self) -> int | None:
-        return None if self._closed else self._fd
+        return None if self._closed or self._start else self._fd
 
     def close(self) -> None:
         """
@@ -79,7 +83,7 @@ class LocalBlobReader:
         if not self._inline or length > INLINE_BYTES or self._closed:
             return b""
         try:
-            return _page_cache.read(self._fd, offset, length)
+            return _page_cache.read(self._fd, self._start + offset, length)
         except BlockingIOError:
             return b""
         except OSError:
@@ -102,7 +106,7 @@ class LocalBlobReader:
         chunks = [head] if head else []
         count = len(head)
         while count < length:
-            chunk = os.pread(self._fd, length - count, offset + count)
+            chunk = os.pread(self._fd, length - count, self._start + offset + count)
             if not chunk:
                 break
             chunks.append(chunk)

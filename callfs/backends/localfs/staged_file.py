@@ -10,12 +10,13 @@ from callfs.backends.localfs.fsync import DirectoryFsync
 from callfs.backends.localfs.labels import current_file, write_label
 from callfs.backends.localfs.layout import BlobLayout
 from callfs.backends.localfs.sidecar_files import write_sidecar
+from callfs.backends.localfs.slots import SharedFile, take_slot
 from callfs.backends.localfs.system_calls import Allocator, copy_file_range
 from callfs.backends.shared_digest import SharedDigest, new_sha256
 from callfs.backends.sidecars import BlobHasher, Checksums
 from callfs.encryption.keys import Keyring
-from callfs.errors import BlobTaken, InsufficientStorage
-from callfs.ids import key_number
+from callfs.errors import BadRequest, BlobTaken, InsufficientStorage
+from callfs.ids import key_number, slot_of
 from callfs.runtime.failpoints import Failpoint
 from callfs.runtime.file_status import lexists
 
@@ -82,6 +83,10 @@ class StagedFile:
         self._digest = b""
         self.path = disk.layout.staged_path(blob_id)
         self._fd: int | None = None
+        self._slot = slot_of(blob_id)
+        self._shared: SharedFile | None = None
+        self._start = 0  # the offset of the content in the file
+        self._inherited_bytes = 0  # content whose space other blobs have taken
         self._size = 0
         self._allowed_bytes = 0
         self._reserved_bytes = 0
@@ -138,13 +143,32 @@ class StagedFile:
         self._disk.layout.create()
         if self._declared_size > self._allowed_bytes:
             self._reserve(self._declared_size - self._allowed_bytes)
-        self._fd = os.open(self.path, _CREATE_FLAGS, 0o600)
-        if os.fstat(self._fd).st_mode & 0o777 != 0o600:
-            os.fchmod(self._fd, 0o600)
-        large = self._declared_size >= _MIN_PREALLOCATE_BYTES
-        if large and self._disk.allocator.reserve(self._fd, self._declared_size):
+        is_allocated = self._open()
+        if os.fstat(self.fd).st_mode & 0o777 != 0o600:
+            os.fchmod(self.fd, 0o600)
+        if is_allocated:
             self._release(self._reserved_bytes)
         self._disk.failpoint("blob.staged")
+
+    def _open(self) -> bool:
+        """Take the blob's slot or create its own file, and return whether the declared size is allocated."""
+        disk, slot = self._disk, self._slot
+        # Taking a slot allocates it, which a size that is only reserved in steps must not do.
+        may_share = slot is not None and slot.size == self._declared_size
+        if slot and may_share and (shared := take_slot(disk.layout, disk.allocator, slot, self.path)):
+            self._shared, self._fd, self._start = shared, shared.fd, slot.offset
+            os.lseek(shared.fd, slot.offset, os.SEEK_SET)
+            return shared.is_allocated
+        self._fd = os.open(self.path, _CREATE_FLAGS, 0o600)
+        large = self._declared_size >= _MIN_PREALLOCATE_BYTES
+        return large and disk.allocator.reserve(self._fd, self._declared_size)
+
+    def resume(self, fd: int, size: int) -> None:
+        """Take over a file that has the staged name, and whose first ``size`` bytes are the durable start."""
+        self._fd, self._declared_size = fd, 0
+        self._size = self._allowed_bytes = self._inherited_bytes = self._writeback_offset = size
+        os.ftruncate(fd, size)  # later slots have been freed
+        os.lseek(fd, size, os.SEEK_SET)
 
     def append(self, chunks: Sequence[bytes]) -> None:
         """Write ``chunks``, and hash them if that succeeds."""
@@ -196,11 +220,14 @@ class StagedFile:
         self._release(self._reserved_bytes)
         self._allowed_bytes = size
         if self._fd is not None:
-            os.ftruncate(self._fd, size)
-            os.lseek(self._fd, size, os.SEEK_SET)
+            if self._shared is None:
+                os.ftruncate(self._fd, size)
+            os.lseek(self._fd, self._start + size, os.SEEK_SET)
         self._size, self._writeback_offset = size, min(size, self._writeback_offset)
 
     def _make_room(self, length: int) -> None:
+        if self._slot is not None and self._size + length > self._slot.size:  # another part may follow it
+            raise BadRequest(f"the body is longer than the {self._slot.size} bytes that were declared")
         if self._fd is None:
             self.create()
         missing = self._size + length - self._allowed_bytes
@@ -217,6 +244,8 @@ class StagedFile:
     def complete(self, chunks: Sequence[bytes]) -> None:
         """Write the final chunks and the label."""
         self.append(chunks)
+        if self._slot is not None and self._size != self._slot.size:
+            raise BadRequest(f"the body has {self._size} bytes, but {self._slot.size} were declared")
         if not self._is_ciphertext:
             self._digest = self.hasher.digest() if self.known is None else self.known[0]
         self._disk.failpoint("blob.written")
@@ -228,7 +257,7 @@ class StagedFile:
 
     def write_back(self) -> None:
         """Send the content to the disk, so that the next journal commit makes it durable."""
-        if not self._disk.allocator.finish_writeback(self.fd):
+        if not self._disk.allocator.finish_writeback(self.fd, self._start, self._size):
             self.sync()
 
     def sync(self) -> None:
@@ -263,6 +292,8 @@ class StagedFile:
         fd, self._fd = self.fd, None
         self._refund(self._size)
         self._release(self._reserved_bytes)
+        if self._shared is not None:
+            self._shared.unlock()
         with contextlib.suppress(OSError):
             os.close(fd)
         sidecar = self.hasher.sidecar() if self.known is None else self.known[1].sidecar(self._digest)
@@ -276,16 +307,21 @@ class StagedFile:
 
         :raises OSError: the file cannot be unlinked. The next startup removes it.
         """
-        self._refund(0)
+        self._refund(self._inherited_bytes)
+        self._inherited_bytes = 0
         self._release(self._reserved_bytes)
         if self._fd is None:
             return
         fd, self._fd = self._fd, None
         try:
-            os.close(fd)
-        finally:
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(self.path)
+            if self._shared is not None and self._slot is not None:
+                self._shared.free(self._slot, self._disk.allocator)
+        finally:
+            if self._shared is not None:
+                self._shared.close_if_unused()
+            os.close(fd)
 
     def _write(self, chunks: Sequence[bytes], length: int) -> None:
         """Append all chunks to the file, continuing after short writes."""
@@ -340,7 +376,7 @@ class StagedFile:
         """Start writeback of the accumulated data, so that the final fsync is fast."""
         dirty_bytes = self._size - self._writeback_offset
         if dirty_bytes >= _WRITEBACK_STEP_BYTES and self._fd is not None:
-            self._disk.allocator.start_writeback(self._fd, self._writeback_offset, dirty_bytes)
+            self._disk.allocator.start_writeback(self._fd, self._start + self._writeback_offset, dirty_bytes)
             self._writeback_offset = self._size
 
 

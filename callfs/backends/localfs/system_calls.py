@@ -19,6 +19,7 @@ _SYS_OPENAT2 = 437  # the same number on every architecture but Alpha
 _RESOLVE_CACHED = 0x20
 _RWF_NOWAIT = 8
 _FALLOC_FL_KEEP_SIZE = 1
+_FALLOC_FL_PUNCH_HOLE = 2
 _SYNC_FILE_RANGE_WRITE = 2
 _SYNC_FILE_RANGE_WRITE_AND_WAIT = 7
 _BLOCK_BYTES = 512  # the unit of st_blocks, regardless of the file system's block size
@@ -170,33 +171,53 @@ class Allocator:
         :return: whether the space was allocated. This is false if the file system does not support preallocation.
         :raises OSError: the disk is full or failed.
         """
-        # Avoid posix_fallocate, because glibc emulates it by writing zeros if the file system lacks support.
-        while self._fallocate is not None:
-            if self._fallocate(fd, _FALLOC_FL_KEEP_SIZE, 0, size) == 0:
-                # ZFS only checks that the space is currently available, and does not reserve it.
-                return os.fstat(fd).st_blocks * _BLOCK_BYTES >= size
-            code = ctypes.get_errno()
-            if code in _NOT_SUPPORTED:
+        try:
+            return self._allocate(fd, _FALLOC_FL_KEEP_SIZE, 0, size)
+        except OSError as error:
+            if error.errno in _NOT_SUPPORTED:
                 return False
-            if code != errno.EINTR:
+            raise
+
+    def extend(self, fd: int, offset: int, size: int) -> bool:
+        """
+        Make a file cover a range, and return whether its space was allocated.
+
+        :raises OSError: the disk is full or failed, or the file system does not support this.
+        """
+        return self._allocate(fd, 0, offset, size)
+
+    def punch_hole(self, fd: int, offset: int, size: int) -> None:
+        """Free a range within a file, which then reads as zeros, or raise ``OSError``."""
+        self._allocate(fd, _FALLOC_FL_PUNCH_HOLE | _FALLOC_FL_KEEP_SIZE, offset, size)
+
+    def _allocate(self, fd: int, mode: int, offset: int, size: int) -> bool:
+        """Call ``fallocate``, and return whether the file has gained ``size`` bytes of space."""
+        # Avoid posix_fallocate, because glibc emulates it by writing zeros if the file system lacks support.
+        if self._fallocate is None:
+            raise OSError(errno.ENOSYS, os.strerror(errno.ENOSYS))
+        blocks = os.fstat(fd).st_blocks
+        while self._fallocate(fd, mode, offset, size):
+            if (code := ctypes.get_errno()) != errno.EINTR:
                 raise OSError(code, os.strerror(code))
-        return False
+        # ZFS only checks that the space is currently available, and does not reserve it.
+        return (os.fstat(fd).st_blocks - blocks) * _BLOCK_BYTES >= size
 
     def start_writeback(self, fd: int, offset: int, length: int) -> None:
         """Start writeback of a range, so that the final fsync is fast. This is only a hint and never fails."""
         if self._sync_file_range is not None:
             self._sync_file_range(fd, offset, length, _SYNC_FILE_RANGE_WRITE)
 
-    def finish_writeback(self, fd: int) -> bool:
+    def finish_writeback(self, fd: int, offset: int = 0, length: int = 0) -> bool:
         """
-        Write all data of a file to the disk and wait for it. This neither commits the journal nor flushes the disk.
+        Write a range of a file to the disk and wait for it. This neither commits the journal nor flushes the disk.
 
+        :param length: 0 for the rest of the file.
         :return: whether the system supports this.
         :raises OSError: the disk is full or failed. A later fsync would not report that again.
         """
         if self._sync_file_range is None:
             return False
-        if self._sync_file_range(fd, 0, 0, _SYNC_FILE_RANGE_WRITE_AND_WAIT) == 0:
+        if self._sync_file_range(fd, offset, length, _SYNC_FILE_RANGE_WRITE_AND_WAIT) == 0:
             return True
         # Codes such as ENODEV and EINVAL can come from the disk here, so they do not mean that support is missing.
         if (code := ctypes.get_errno()) in (errno.ENOSYS, errno.EPERM):

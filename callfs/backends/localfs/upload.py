@@ -79,8 +79,14 @@ class LocalStagedBlob:
         return flush_bytes
 
     @returns_deferred
-    async def append_file(self, descriptor: int, checksums: Checksums, sha256: bytes | None = None) -> int:
-        """See :meth:`IStagedFile.append_file`."""
+    async def append_file(
+        self, descriptor: int, checksums: Checksums, sha256: bytes | None = None, base: int = 0
+    ) -> int:
+        """
+        See :meth:`IStagedFile.append_file`.
+
+        :param base: the offset of the blob in its file.
+        """
         self._check_usable()
         if self._chunks:
             await self._write(b"")
@@ -91,7 +97,7 @@ class LocalStagedBlob:
         file, copied = self._file, 0
         assert sha256 is None or not file.size
         while self._can_copy and copied < checksums.size:
-            step = self._run_job("copy", self._copy_step, descriptor, checksums, copied, sha256 is None)
+            step = self._run_job("copy", self._copy_step, descriptor, checksums, copied, sha256 is None, base)
             count = await shielded(step)
             self._check_usable()
             copied += count
@@ -105,10 +111,10 @@ class LocalStagedBlob:
         file.known = sha256, checksums
         return copied
 
-    async def _copy_step(self, descriptor: int, checksums: Checksums, start: int, is_part: bool) -> int:
+    async def _copy_step(self, descriptor: int, checksums: Checksums, start: int, is_part: bool, base: int) -> int:
         source = os.dup(descriptor)  # the step outlives a cancelled caller
         try:
-            return await copy_step(self._file, self._jobs, source, checksums, start, is_part)
+            return await copy_step(self._file, self._jobs, source, checksums, start, is_part, base)
         finally:
             os.close(source)
 
@@ -119,6 +125,11 @@ class LocalStagedBlob:
     def abort(self) -> Deferred[None]:
         """See :meth:`IStagedBlob.abort`. Waits for any job that is using the file."""
         return shielded(self._abort())
+
+    def run_job[T](self, function: Callable[[], T]) -> Deferred[T]:
+        """Run a function that uses the file in a thread. No write may be in flight, and an abort waits for it."""
+        self._check_usable()
+        return self._run_job("copy", self._jobs.run, function)
 
     def prepare(self) -> Deferred[None]:
         """

@@ -19,16 +19,18 @@ from callfs.backends.interfaces import (
     IBatchingBackend,
     IBlobBackend,
     IBlobReader,
+    IJoiningDisk,
     ISeekingBackend,
     IStagedBlob,
     IVerifyingBackend,
+    Joining,
 )
 from callfs.backends.labels import ILabelingBackend, NewPath, ShardLabel
 from callfs.backends.peer.reader import PeerReader, open_stream
 from callfs.backends.peer.requests import VERIFIED_HEADER, VERIFY_HEADER, BlobExists, PeerSession
 from callfs.backends.peer.responses import header
 from callfs.backends.peer.small_blobs import SmallBlobs, SmallReads
-from callfs.backends.peer.upload import PeerStagedBlob, upload_whole
+from callfs.backends.peer.upload import PeerStagedBlob, request_join, upload_whole
 from callfs.backends.shared_digest import SharedDigest, digest_of
 from callfs.errors import InsufficientStorage
 from callfs.ids import key_number
@@ -41,7 +43,7 @@ _SIZE = re.compile(r"[0-9]{1,18}")
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
-@implementer(ILabelingBackend)
+@implementer(ILabelingBackend, IJoiningDisk)
 @implementer(IBlobBackend, ISeekingBackend, IVerifyingBackend, IBatchingBackend)
 class PeerBackend:
     """
@@ -106,6 +108,11 @@ class PeerBackend:
             blob_id, data, sent.sha256, lambda: upload_whole(self._peer, _path(blob_id), data, sent)
         )
         return sent
+
+    @returns_deferred
+    async def join_parts(self, blob_id: str, joining: Joining) -> CommittedBlob | None:
+        """See :meth:`IJoiningDisk.join_parts`. After an error or a cancellation, the peer may still commit."""
+        return await request_join(self._peer, f"{_checked_path(blob_id)}/join", joining)
 
     @returns_deferred
     async def open(self, blob_id: str) -> IBlobReader:

@@ -9,7 +9,7 @@ from twisted.web.iweb import IResponse
 from zope.interface import implementer
 
 from callfs.backends.crc_hasher import NONCE_HEADER, CrcHasher
-from callfs.backends.interfaces import BlobMissing, CommittedBlob, Hasher, IStagedBlob
+from callfs.backends.interfaces import BlobMissing, CommittedBlob, Hasher, IStagedBlob, Joining
 from callfs.backends.peer.requests import BlobExists, PeerSession
 from callfs.backends.peer.responses import read_small
 from callfs.backends.shared_digest import MAX_UNTHREADED_BYTES, SharedDigest, new_sha256
@@ -230,6 +230,26 @@ async def upload_whole(peer: PeerSession, path: str, data: bytes, sent: Committe
     except BlobMissing as error:
         raise peer.report_bad_response("it responded to a blob upload with 'not found'") from error
     await _check_report(peer, path, report, sent)
+
+
+async def request_join(peer: PeerSession, path: str, joining: Joining) -> CommittedBlob | None:
+    """Ask a peer to join parts. See :meth:`callfs.backends.peer.backend.PeerBackend.join_parts`."""
+    context, data = peer.context, msgspec.msgpack.encode(joining)
+    body = RequestBody(len(data))
+    Deferred.fromCoroutine(body.write_all([data]))
+    try:
+        response = await with_timeout(
+            Deferred.fromCoroutine(peer.request("stage", "PUT", path, body=body)),
+            context.timeout_seconds + joining.size / _SYNC_BYTES_PER_SECOND,
+            context.clock,
+            lambda: peer.report_failure(RequestFailed("timeout", "it did not finish joining the parts")),
+        )
+        report = await read_small(response, context.clock, context.timeout_seconds)
+        return msgspec.json.decode(report, type=CommittedBlob | None)
+    except (BodyFailed, msgspec.MsgspecError, BlobExists, BlobMissing) as error:
+        raise peer.report_bad_response(f"it did not report what it joined: {error}") from error
+    finally:
+        body.stop()
 
 
 async def _check_report(peer: PeerSession, path: str, report: bytes, committed: CommittedBlob) -> None:

@@ -95,7 +95,16 @@ def build_adapters(config: Config, runtime: Runtime, failed: Callable[[str], Non
     rewind_guard = _build_rewind_guard(jobs)
 
     disk = build_local_disk(
-        config, reactor, pools.disk, pools.queries, metrics, wall_clock, runtime.failpoint, keyring, reclaimer
+        config,
+        reactor,
+        pools.disk,
+        pools.queries,
+        metrics,
+        wall_clock,
+        runtime.failpoint,
+        keyring,
+        reclaimer,
+        runtime.processes.started_seconds,
     )
     bucket = build_shared_bucket(
         config,

@@ -102,7 +102,7 @@ class MultipartUploads:
             principal=principal,
             path=path,
             inode_id=context.new_inode_id(),
-            state=state,
+            state=replace(state, node=context.settings.instance_id),
             expires_at=at + microseconds(expiry_seconds),
         )
         return MultipartUpload(path, await context.metadata.apply(command))

@@ -1,6 +1,6 @@
 """The writes of a multipart upload: that of a part, and that of the joined parts."""
 
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection, Sequence
 from contextlib import aclosing, closing
 from dataclasses import dataclass
 from functools import partial
@@ -9,7 +9,7 @@ from typing import Any
 from msgspec.structs import asdict, replace
 
 from callfs import paths
-from callfs.backends.interfaces import BlobDamaged
+from callfs.backends.interfaces import BlobDamaged, Part
 from callfs.crc_digests import is_crc_digest
 from callfs.errors import BadRequest, ContentLost, PeerUnavailable, QuotaExceeded, ResourceLocked
 from callfs.fs.context import FileContext
@@ -21,6 +21,7 @@ from callfs.fs.types import OpenFile
 from callfs.fs.write.pipeline import Write
 from callfs.fs.write.publisher import Admission, Publisher
 from callfs.fs.write.spec import Source, WriteSpec
+from callfs.ids import slot_for
 from callfs.metadata.buckets.multipart import (
     CompleteUpload,
     PutPart,
@@ -37,9 +38,11 @@ from callfs.metadata.history.items import ITEM_DEPTH
 from callfs.metadata.interfaces import StoredFile
 from callfs.metadata.quotas import NEW_DIRECTORY, quotas_along
 from callfs.metadata.system_attributes import CHECKSUM
-from callfs.model import Inode
+from callfs.model import BlobRef, Inode
 from callfs.runtime.written_file import PART_PREFIX
+from callfs.storage.content.disk_joining import disks_with_all, join_on_disks
 from callfs.storage.content.joining import join_in_bucket, may_join
+from callfs.storage.content.new_content import Affinity, preferred_nodes
 from callfs.storage.content.read import require_blob
 from callfs.storage.context import microseconds
 
@@ -66,11 +69,17 @@ class MultipartUpload:
         """The options and progress."""
         return state_of(self.item)
 
+    def affinity(self, chain: Sequence[Inode]) -> Affinity | None:
+        """Return what keeps the content of an S3 upload together, given the inodes along its object's path."""
+        if (node := self.state.node) is None or is_resumable(self.item):
+            return None
+        return Affinity(self.path, preferred_nodes(chain[-1] if chain[-1].path == self.path else None, node))
+
 
 class PartPublisher(Publisher):
     """The publisher of a part, which its upload admits instead of the permissions of its hidden path."""
 
-    needs_sha256 = False  # the completion computes that of the file
+    needs_sha256 = False  # the file gets its own
     upload: MultipartUpload
     max_total: int
     expiry_seconds: float
@@ -128,6 +137,7 @@ class PartPublisher(Publisher):
         check_total(total, self.max_total)
         # The parts are charged to their user. They must also fit into the object's directory.
         await check_part(context, self.principal, upload.path, size, hidden[-1].size, is_resumable(item))
+        self.affinity = self._affinity(chain, size)
         self._limited = [part[-1] for part, _ in quotas_along(chain, upload.path)]
         existing = chain[-1] if chain[-1].path == upload.path else None
         reserved = await UnfinishedMultipart(context).reserved(upload.path, chain, upload.id)
@@ -140,6 +150,12 @@ class PartPublisher(Publisher):
                 error.message += "; unfinished uploads count too, see 'callfs upload list'"
             raise
         return Admission(hidden[: ITEM_DEPTH + 1], None)
+
+    def _affinity(self, chain: Sequence[Inode], size: int) -> Affinity | None:
+        affinity, number = self.upload.affinity(chain), int(paths.name(self.path))
+        if affinity is None or number * size > self.max_total:  # no shared file is longer than an object
+            return affinity
+        return replace(affinity, slot=slot_for(self.upload.id, number - 1, size))
 
     def command(self, **fields: Any) -> PutPart:
         return PutPart(
@@ -155,6 +171,11 @@ class Completion(Publisher):
 
     upload: MultipartUpload
 
+    async def admit(self) -> Admission:
+        admission = await super().admit()
+        self.affinity = self.upload.affinity(admission.chain)
+        return admission
+
     def check_quotas(self, chain: Sequence[Inode], existing: Inode | None, size: int) -> Awaitable[int | None]:
         # The parts are already charged to the user, so the user's total does not grow.
         return check_size(self.context, replace(self.principal, quota=None), self.path, chain, existing, size)
@@ -165,7 +186,9 @@ class Completion(Publisher):
 
 async def publish_joined(completion: Completion, parts: Sequence[Inode]) -> Written:
     """
-    Write the content of parts as one file. The bucket joins them if it can. The specification must have the size.
+    Write the content of parts as one file. The bucket or the disks join them if they can.
+
+    The specification must have the size.
 
     :raises callfs.errors.BadRequest: a part has been replaced or lost.
     :raises callfs.errors.PeerUnavailable: a part is on a node that is unavailable.
@@ -175,9 +198,23 @@ async def publish_joined(completion: Completion, parts: Sequence[Inode]) -> Writ
         await _same_part(context, parts[0])  # the blobs outlive an upload that another request has completed
         if (written := await Write(completion).adopt(partial(join_in_bucket, context, blobs))) is not None:
             return written
+    if not is_resumable(completion.upload.item) and (holders := disks_with_all(parts)):
+        await _same_part(context, parts[0])
+        if (written := await Write(completion).adopt(partial(_join_on_disks, context, parts, holders))) is not None:
+            return written
     write, size = Write(completion), sum(part.size for part in parts)
     async with aclosing(read_parts(context, parts, partial(write.chunks_of, is_whole=len(parts) == 1))) as body:
         return await write.store(Source(body, size, size))
+
+
+async def _join_on_disks(
+    context: FileContext, parts: Sequence[Inode], holders: dict[str, list[Part]], locations: Collection[str]
+) -> BlobRef | None:
+    if not (chosen := {node: holders[node] for node in locations if node in holders}):
+        return None
+    count = len(next(iter(chosen.values())))
+    tail = b"".join([chunk async for chunk in read_parts(context, parts[count:])])
+    return await join_on_disks(context, chosen, tail)
 
 
 async def read_parts(

@@ -94,7 +94,7 @@ from callfs.storage.upload_slots import NoUploadSlot
 from callfs.telemetry.waits import Cause, waiting_for
 
 MakeCopy = Callable[[Collection[str]], Awaitable[BlobRef | None]]
-"""A function that commits the content as a new blob in one of the given locations, or returns ``None``."""
+"""A function that commits the content in at least one of the given locations, or returns ``None``."""
 
 _CHECKSUM_ALGORITHMS = ("sha1", "md5")  # rclone sends a file's SHA-1, but compares MD5
 _UNCONDITIONAL = (NO_PRECONDITIONS, IN_BUCKET)
@@ -189,7 +189,7 @@ class Write:
         spec, body = self._publisher.spec, self._source.body
         if isinstance(body, bytes):
             return PlacementRequest(spec.backend, spec.coding, len(body), is_buffered=True)
-        return PlacementRequest(spec.backend, spec.coding, self._publisher.size)
+        return PlacementRequest(spec.backend, spec.coding, self._publisher.size, affinity=self._publisher.affinity)
 
     async def _admit_and_store(self, is_inline: bool, failed: Exception | None) -> Written:
         """
@@ -408,7 +408,7 @@ class Write:
             raise
         try:
             with waiting_for(Cause.STORAGE):
-                complete = await writer.complete(blob)
+                complete = await writer.complete(*blob.copies())
             return await self._publish(complete, goal=plan.goal)
         except ContentMoved, PeerUnavailable:
             return None  # streaming can use other locations, and reports what remains wrong

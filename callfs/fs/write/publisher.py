@@ -39,6 +39,7 @@ from callfs.permissions import OTHERS_MAY_READ, Access
 from callfs.runtime import requesters
 from callfs.runtime.quantities import size_text
 from callfs.storage.content.new_content import (
+    Affinity,
     check_placement,
 )
 from callfs.storage.content.publishing import apply_publishing
@@ -92,12 +93,14 @@ class Publisher:
     :ivar has_command: whether a command may have been submitted.
     :ivar requester: the request that must not have been abandoned when the content is published, if any.
     :ivar outlasts_request: whether the write continues after its client has been told to try again.
+    :ivar affinity: what places content that belongs to a multipart upload. :meth:`admit` sets it.
     :cvar needs_sha256: false if a CRC digest suffices for the content; see :mod:`callfs.crc_digests`.
     """
 
     max_size = sys.maxsize
     has_command = False
     needs_sha256 = True
+    affinity: Affinity | None = None
     outlasts_request = False
     access: Access
 

@@ -44,6 +44,7 @@ class UploadState(msgspec.Struct, frozen=True, omit_defaults=True):
     :param plan: for a resumable upload, its :class:`callfs.fs.uploads.plan.UploadPlan` as JSON.
     :param length: the total size of a resumable upload, once it is declared.
     :param continued_by: the key that last took the upload over, or an empty string for one in the configuration.
+    :param node: the node that began the upload, which its parts prefer.
     """
 
     content_type: str | None = None
@@ -57,6 +58,7 @@ class UploadState(msgspec.Struct, frozen=True, omit_defaults=True):
     plan: str | None = None
     length: int | None = None
     continued_by: str | None = None
+    node: str | None = None
 
     @property
     def last_key_id(self) -> str | None:

@@ -30,7 +30,7 @@ from callfs.grants import (
     DirectoryAccess,
     encode_settings,
 )
-from callfs.ids import blob_created_at, is_blob_id
+from callfs.ids import blob_created_at, is_blob_id, slot_of
 from callfs.metadata.export_format import GarbageRecord, InodeRecord
 from callfs.metadata.storage.layout import placement_at
 from callfs.metadata.storage.stored import Stored, implied_goal, with_stored
@@ -280,7 +280,8 @@ class RecoveredTree:
         self._insert("versions", path if _is_usable(path) else None, _encode(version), version.blob.id)
 
     def _add_unnamed(self, node: str, found: FoundBlob) -> None:
-        self._add_version(RECOVERED, _Version(_reference(node, found), "", 0, found.modified_at, not found.error))
+        path = PART_PREFIX + "an unknown path" if slot_of(found.id) else RECOVERED
+        self._add_version(path, _Version(_reference(node, found), "", 0, found.modified_at, not found.error))
 
     def _add_file(self, path: str | None, version: _Version) -> None:
         if path is None:

@@ -18,6 +18,7 @@ from an outage.
 - ``inline``, ``inline_repair``: read inline content, and recover it from other nodes
 - ``copy_blob``: copies a blob to another location and verifies it
 - ``joining``: joins blobs inside the bucket and verifies the result
+- ``disk_joining``: joins the parts of an upload on the nodes that hold them
 - ``executor``: changes a file's layout
 - ``healing``: gives a lost file its content back
 """

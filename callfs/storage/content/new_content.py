@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from callfs.backends.blob_batch import MAX_BATCHED_BYTES
 from callfs.errors import BadRequest, PeerUnavailable
+from callfs.ids import Slot
 from callfs.metadata.decisions.instances import draining_in
 from callfs.metadata.storage.layout import BUCKET, Layout, location_of
 from callfs.metadata.storage.policy import StoragePolicy, own_policy, policy_of
@@ -41,6 +42,20 @@ class Coding:
     instances: tuple[str, ...] = ()
 
 
+class Affinity(msgspec.Struct, frozen=True):
+    """
+    The facts that put all parts of an upload and their object on the same nodes, whichever nodes receive them.
+
+    :param path: the path of the object.
+    :param nodes: the preferred nodes.
+    :param slot: the slot for the copies of a part, if it can have one.
+    """
+
+    path: str
+    nodes: tuple[str, ...]
+    slot: Slot | None = None
+
+
 class PlacementRequest(msgspec.Struct, frozen=True):
     """
     The facts about new content that decide its placement.
@@ -48,12 +63,14 @@ class PlacementRequest(msgspec.Struct, frozen=True):
     :param backend: the backend that the client chose for a new file, if any.
     :param size: the size in bytes, if it is known.
     :param is_buffered: whether the content is in memory.
+    :param affinity: what places the content instead of its path and this node, if it belongs to a multipart upload.
     """
 
     backend: str | None = None
     coding: Coding | None = None
     size: int | None = None
     is_buffered: bool = False
+    affinity: Affinity | None = None
 
 
 class CopiesPlan(msgspec.Struct, frozen=True, kw_only=True):
@@ -66,6 +83,7 @@ class CopiesPlan(msgspec.Struct, frozen=True, kw_only=True):
     :param copies: the number of zones that should hold a copy.
     :param min_copies: the number that must, before the write is acknowledged.
     :param needs_bucket: whether there must be a copy in S3. It is the first copy if ``is_bucket_first``.
+    :param slot: the slot for the copies on nodes.
     """
 
     goal: Goal
@@ -76,6 +94,7 @@ class CopiesPlan(msgspec.Struct, frozen=True, kw_only=True):
     min_copies: int
     needs_bucket: bool = False
     is_bucket_first: bool = False
+    slot: Slot | None = None
 
 
 class ShardsPlan(msgspec.Struct, frozen=True, kw_only=True):
@@ -159,9 +178,10 @@ async def plan_blob(
     goal = policy.goal_of_write(requested, stored_of(existing).goal if existing and old else None, size or 0)
     counts = shard_counts(goal.form)
     cluster = await recent_cluster(context, chain[0], needs_others=counts is not None)
-    first = (*goal.nodes, *([] if old is None else map(location_of, old.copies())), context.settings.instance_id)
+    affinity = request.affinity or Affinity(path, preferred_nodes(existing, context.settings.instance_id))
+    first = (*goal.nodes, *affinity.nodes)
     is_small = request.is_buffered and (size or 0) <= MAX_BATCHED_BYTES
-    key = str(context.now() // _SMALL_WRITE_PERIOD) if is_small else path
+    key = str(context.now() // _SMALL_WRITE_PERIOD) if is_small else affinity.path
     nodes, healthy = _ordered_nodes(cluster, key, first, (size or 0) // (counts or (1,))[0], goal.nodes)
     if counts is not None:
         placement = _shard_layout(context, counts, old, size)
@@ -173,8 +193,22 @@ async def plan_blob(
         path,
         policy,
         goal,
-        CopiesPlan(goal=requested, cluster=cluster, nodes=nodes, healthy=healthy, copies=0, min_copies=0),
+        CopiesPlan(
+            goal=requested,
+            cluster=cluster,
+            nodes=nodes,
+            healthy=healthy,
+            copies=0,
+            min_copies=0,
+            slot=affinity.slot,
+        ),
     )
+
+
+def preferred_nodes(existing: Inode | None, receiver: str) -> tuple[str, ...]:
+    """Return the locations of the content that a write replaces, followed by the node that receives the write."""
+    old = _blob_of(existing)
+    return (*([] if old is None else map(location_of, old.copies())), receiver)
 
 
 def _copies_plan(

@@ -16,7 +16,7 @@ from twisted.python.failure import Failure
 from callfs.backends.interfaces import Hasher, IBlobReader, IStagedBlob, IStagedFile, IVerifyingReader
 from callfs.backends.shared_digest import MAX_UNTHREADED_BYTES, SharedDigest, digest_of
 from callfs.errors import HistoryProtected, InsufficientStorage, InternalError, PeerUnavailable
-from callfs.ids import new_blob_id
+from callfs.ids import new_blob_id, with_slot
 from callfs.metadata.storage.layout import BUCKET, location_of, placement_at
 from callfs.model import BlobRef
 from callfs.runtime.deferreds import returns_deferred
@@ -199,6 +199,7 @@ class CopyWriter:
         is_small = declared_size is not None and declared_size <= _SMALL_BYTES
         while locations := self.next_locations(self._staged):
             ids = {each: await context.new_blob_id(placement_at(each), is_small) for each in locations}
+            ids |= {each: with_slot(ids[each], self._plan.slot) for each in locations if each != BUCKET}
             work = {
                 each: begin_blob(
                     context, ids[each], placement_at(each), declared_size, delegated, sha256=shared, nonce=nonce

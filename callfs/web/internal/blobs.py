@@ -28,8 +28,10 @@ from callfs.backends.interfaces import (
     Hasher,
     IBlobBackend,
     IBlobReader,
+    IJoiningDisk,
     IStagedBlob,
     ISyncingBackend,
+    Joining,
 )
 from callfs.backends.labels import ILabelingBackend, NewPath, ShardLabel
 from callfs.backends.sidecars import CHUNK_BYTES, Checksums
@@ -75,6 +77,8 @@ _EXPECTED = re.compile(r"([0-9]{1,18}) ([0-9a-f]{64})")
 _COMPARE_CHUNK_BYTES = 256 * 1024
 _MAX_LABEL_BYTES = 64 * 1024
 _MAX_BATCH_BYTES = 4 * MAX_BATCH_BLOBS * MAX_BATCHED_BYTES
+_MAX_JOINING_BYTES = 2 * 1024 * 1024
+_decode_joining = msgspec.msgpack.Decoder(Joining).decode
 _decode_batch = msgspec.msgpack.Decoder(list[BatchedBlob]).decode
 _log = Logger()
 
@@ -145,6 +149,11 @@ class InternalBlobResource:
         if not await self._is_fenced(backend, blob_id):
             await backend.delete(blob_id)
         return Response(status=204)
+
+    @route(router, BLOBS + "/join", methods=("PUT",), access=Access.PEER)
+    async def join(self, request: Request) -> Response:
+        """Durably store a new blob that consists of parts on this node's disk."""
+        return await self._handle(request, _join)
 
     @route(router, BLOBS + "/label", methods=("POST",), access=Access.PEER)
     async def label(self, request: Request) -> Response:
@@ -263,6 +272,16 @@ async def _read_small(backend: IBlobBackend, blob_id: str, size: int) -> bytes |
             return await reader.read(0, size) if reader.size == size else None
     except BlobMissing, CallFSError:
         return None
+
+
+async def _join(backend: IBlobBackend, blob_id: str, request: Request) -> Response:
+    set_written_path(*from_headers(request.headers))
+    try:
+        joining = _decode_joining(await request.body.read(_MAX_JOINING_BYTES))
+        committed = await IJoiningDisk(backend).join_parts(blob_id, joining)
+    except (msgspec.MsgspecError, ValueError) as error:
+        raise BadRequest(f"the parts cannot be joined: {error}") from None
+    return Response(headers={"Content-Type": "application/json"}, body=msgspec.json.encode(committed))
 
 
 async def _label(backend: IBlobBackend, blob_id: str, request: Request) -> Response:

@@ -274,15 +274,15 @@ def test_killed_during_completion(start_s3, step):
 def test_a_damaged_part_fails_the_completion(start_s3):
     daemon = start_s3()
     s3 = s3_client(daemon)
-    upload = Upload.begin(s3, new_bucket(s3)).add(FIRST, LAST)
-    with daemon.blob_of(FIRST).open("r+b") as blob:
+    upload = Upload.begin(s3, new_bucket(s3)).add(irregular := FIRST + b"!", LAST)
+    with daemon.blob_of(irregular).open("r+b") as blob:
         blob.seek(3 * MIB)
         blob.write(b"damage")
     with refused(400, "InvalidPart"):
         upload.complete()
-    s3.upload_part(**upload.target, PartNumber=1, Body=FIRST)
+    s3.upload_part(**upload.target, PartNumber=1, Body=irregular)
     upload.complete()
-    assert upload.read()["Body"].read() == FIRST + LAST
+    assert upload.read()["Body"].read() == irregular + LAST
 
 
 @pytest.fixture
@@ -310,8 +310,8 @@ def upload_on_second_node(cluster):
     """Return an upload through the first node, whose only part has one copy, on the second node."""
     first, second, _ = cluster.nodes
     first.keep_single_copies()
-    s3 = s3_client(first)
-    return Upload.begin(s3, new_bucket(s3)).add(FIRST, through=s3_client(second))
+    s3 = s3_client(second)
+    return replace(Upload.begin(s3, new_bucket(s3)).add(FIRST), s3=s3_client(first))
 
 
 def test_a_part_that_is_unavailable(cluster):

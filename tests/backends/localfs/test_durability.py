@@ -84,9 +84,9 @@ class BlobTests(TestCase):
         finish_writeback = Allocator.finish_writeback
         for is_supported in (True, False):
 
-            def record(allocator, fd, is_supported=is_supported):
+            def record(allocator, fd, *span, is_supported=is_supported):
                 calls.seen.append(DiskCall("writeback", "staging"))
-                return is_supported and finish_writeback(allocator, fd)
+                return is_supported and finish_writeback(allocator, fd, *span)
 
             self.patch(Allocator, "finish_writeback", record)
             blob_id = new_id()
