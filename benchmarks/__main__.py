@@ -30,6 +30,7 @@ from benchmarks import (
     large_stores,
     lists,
     memory,
+    multipart,
     nginx_uploads,
     offline,
     overload,
@@ -86,6 +87,9 @@ _CONDA_PACKAGES = {
     "s3-cluster": {"garage": "garage", "s5cmd": "s5cmd"},
     "idle-memory": {"minio": "minio-server", "weed": "seaweedfs"},
     "bundle": {"micromamba": "micromamba"},
+    "multipart": {"minio": "minio-server", "s5cmd": "s5cmd"},
+    "multipart-cluster": {"s5cmd": "s5cmd"},
+    "multipart-completion": {"minio": "minio-server", "s5cmd": "s5cmd"},
     "uploads": {"minio": "minio-server"},
 }
 """The programs of single benchmarks that Debian lacks, and their packages in conda-forge."""
@@ -147,6 +151,9 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "s3-cluster": s3_cluster.measure,
     "read-cache": read_cache.measure,
     "uploads": uploads.measure,
+    "multipart": multipart.measure,
+    "multipart-cluster": multipart.measure_cluster,
+    "multipart-completion": multipart.measure_completion,
     "s3-api-small": s3_api.measure_small,
     "s3-api-large": s3_api.measure_large,
     "s3-api-listing": s3_api.measure_listings,

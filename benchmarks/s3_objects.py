@@ -6,9 +6,9 @@ from functools import partial
 from pathlib import Path
 
 from benchmarks.costs import compare_costs
-from benchmarks.figures import MIB, Figure, Scale
+from benchmarks.figures import Figure, Scale
 from benchmarks.released import versions
-from benchmarks.s5cmd import WORKLOADS, Endpoint, random_files, stored_prefix, transfers
+from benchmarks.s5cmd import WORKLOADS, Endpoint, stored_prefix, transfers
 from benchmarks.servers import USER, daemon
 from benchmarks.subjects import MINIO, MINIO_KEY, NEW_CONFIGURATION, minio
 from tests.support.s3_api import s3_endpoint, s3_settings
@@ -37,8 +37,3 @@ def measure(directory: Path, scale: Scale) -> Iterator[Figure]:
         size, count = WORKLOADS["4 MiB"]
         copies = {name: partial(each.copy, f"{stored_prefix(size)}*") for name, each in servers.items()}
         yield from compare_costs("copy of 4 MiB", count, "objects", scale.rounds, copies)
-        size = scale.large_bytes // 2
-        with random_files(size, 1) as source:
-            options = ("--part-size=8", "--concurrency=10")
-            uploads = {name: partial(each.copy, f"{source}/*", *options) for name, each in servers.items()}
-            yield from compare_costs("multipart upload in 8 MiB parts", size // MIB, "MiB", scale.rounds, uploads)

@@ -12,7 +12,7 @@ import shutil
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -43,6 +43,7 @@ class Endpoint:
 
     def __init__(self, nodes: Mapping[str, int], credentials: tuple[str, str], ca_file: Path | None = None) -> None:
         self.nodes = nodes
+        self.credentials = credentials
         self._urls = itertools.cycle(nodes)
         self._environment = {
             "AWS_ACCESS_KEY_ID": credentials[0],
@@ -57,8 +58,14 @@ class Endpoint:
     def run(self, *arguments: str) -> Cost:
         """Run s5cmd, and return the elapsed time and the CPU time of all nodes."""
         command = ["s5cmd", "--endpoint-url", next(self._urls), "--numworkers=16", "--retry-count=0", *arguments]
+        return self.cost_of(
+            partial(subprocess.run, command, env=self._environment, check=True, stdout=subprocess.DEVNULL)
+        )
+
+    def cost_of(self, work: Callable[[], object]) -> Cost:
+        """Do some work, and return the elapsed time and the CPU time of all nodes."""
         cpu, started = self._cpu_seconds(), time.perf_counter()
-        subprocess.run(command, env=self._environment, check=True, stdout=subprocess.DEVNULL)
+        work()
         return Cost(time.perf_counter() - started, self._cpu_seconds() - cpu)
 
     def _cpu_seconds(self) -> float:

@@ -3,6 +3,7 @@
 import hashlib
 import os
 import re
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -121,6 +122,19 @@ def test_a_refused_completion_can_be_repeated(s3, bucket):
         upload.complete(IfNoneMatch="*")
     upload.complete()
     assert upload.read()["Body"].read() == b"".join(parts)
+
+
+@pytest.mark.parametrize("step", ["blob.written", "blob.renamed", "write.before_command"])
+def test_a_crash_after_the_shared_file_was_taken(start_s3, step):
+    node = start_s3(launcher=(sys.executable, "-m", "tests.support.failing_daemon", step, str(len(PARTS) + 1)))
+    upload = begin(node).add(*PARTS)
+    with pytest.raises(BotoCoreError):
+        upload.complete()
+    node.wait_ended()
+    node.start()
+    upload.complete()
+    assert upload.read()["Body"].read() == WHOLE
+    assert node.fsck("--deep").returncode == 0
 
 
 def test_copied_parts(s3, bucket):

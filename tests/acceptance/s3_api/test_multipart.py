@@ -254,8 +254,8 @@ def test_parts_are_deleted(start_s3):
     eventually(lambda: len(daemon.blobs()) == 1, what="the deletion of the parts")
 
 
-@pytest.mark.full_if(step="write.body_complete")
-@pytest.mark.parametrize("step", ["write.body_complete", "write.before_command", "write.after_command"])
+@pytest.mark.full_if(step="blob.written")
+@pytest.mark.parametrize("step", ["blob.written", "write.before_command", "write.after_command"])
 def test_killed_during_completion(start_s3, step):
     daemon = start_s3()
     s3 = s3_client(daemon)

@@ -22,7 +22,7 @@ from callfs.metadata.raft.codec import (
 )
 from tests.support.commands import Commands
 
-WIRE_FORMAT = "c0206885e7dbde1bdd94a0951a9884187e51521da4287e679174ef65eb6850d1"
+WIRE_FORMAT = "fb9b0620a022097fa0423fbb9c0b20d3d241b4b07a4519620b44719033743ea4"
 """
 Of all kinds and their fields. A change needs a new format, and perhaps a conversion in
 ``callfs/migrations/raft/commands.py``; see "Change the format" in ``docs/extending.rst``. Then update this digest.
