@@ -28,6 +28,7 @@ from callfs.offline.keys import confirm_backup
 from callfs.offline.salvage import reassembly, survey
 from callfs.offline.salvage.file_content import ContentFinder
 from callfs.offline.salvage.recovered_tree import RecoveredTree
+from callfs.offline.salvage.unclaimed import _is_duplicate
 from callfs.runtime.written_file import WrittenFile
 from callfs.storage.shards.upload import StripeEncoder
 from tests.cli.backups.test_making import Node
@@ -216,6 +217,16 @@ def test_a_damaged_replica_with_a_crc_digest_is_no_version_of_its_own(disks):
         with blob.open() as file:
             write_label(file.fileno(), "", Keyring(), WrittenFile("/a", "alice", 0), PART_DIGEST)
     assert {path: ids(record) for path, record in disks.rebuild().items()} == {"/a": {intact.name}}
+
+
+@pytest.mark.parametrize("data", [PART, PART[::-1]], ids=["same", "other"])
+def test_a_file_with_a_crc_digest_can_have_a_duplicate(disks, data):
+    disks.copy(0, "/existing", PART)
+    disks.copy(0, "/found", data)
+    files = disks.rebuild()
+    existing = replace(files["/existing"].inode.blob, sha256=PART_DIGEST)
+    sources = {disk.instance.id: disk for disk in disks.nodes()}
+    assert _is_duplicate(files["/found"].inode.blob, existing, sources) == (data == PART)
 
 
 def test_a_blob_that_is_salvaged_from_a_backup_is_durable(disks, tmp_path):
