@@ -14,6 +14,8 @@ import zlib
 from collections.abc import Iterator
 from datetime import UTC, datetime
 
+from callfs.backends.sidecars import crc32
+
 _LOCAL = struct.Struct("<4s5H3L2H")
 _DESCRIPTOR, _DESCRIPTOR_64 = struct.Struct("<4s3L"), struct.Struct("<4sLQQ")
 _CENTRAL = struct.Struct("<4s6H3L5H2L")
@@ -78,7 +80,7 @@ class ZipStream:
 
     def add(self, data: bytes) -> bytes:
         """Append content to the current file."""
-        self._checksum = zlib.crc32(data, self._checksum)
+        self._checksum = crc32(data, self._checksum)
         parts: list[bytes | memoryview] = []
         rest = memoryview(data)
         while rest:
