@@ -1,9 +1,9 @@
 """
 One WebSocket connection: Autobahn's protocol, adapted for file transfers.
 
-Autobahn parses and builds the frames. This module changes three things. Message data is streamed instead of being
-buffered, the reply to the client's Close frame is delayed until the transfer finishes, and the site's timeouts
-apply.
+Autobahn parses the frames, and builds all but those of a download. This module changes three things. Message data
+is streamed instead of being buffered, the reply to the client's Close frame is delayed until the transfer finishes,
+and the site's timeouts apply.
 
 =============  ===============================  ==========================================================
 State          Incoming data                    Ends with
@@ -16,6 +16,7 @@ closing        parsed for the client's Close    the client's Close frame, or a t
 """
 
 import socket
+import struct
 from collections.abc import Mapping
 from typing import Any, Protocol
 
@@ -28,6 +29,7 @@ from zope.interface import implementer
 
 from callfs.runtime.quantities import size_text
 from callfs.runtime.tcp import bytes_acked, discard_unsent, underlying_socket, underlying_transport
+from callfs.runtime.transfer_memory import TransferMemory
 from callfs.web.server.http.idle_timer import IdleTimer, SlowReaderTimer
 from callfs.web.websocket.backpressure import WriteFlowControl
 from callfs.web.websocket.close_codes import MESSAGE_TOO_BIG, NORMAL_CLOSURE, truncate_reason
@@ -35,11 +37,20 @@ from callfs.web.websocket.handshake import VERSION, Handshake
 from callfs.web.websocket.limits import ConnectionLimits
 
 MAX_MESSAGE_BYTES = 1024 * 1024
+SENT_MESSAGE_BYTES = 64 * 1024
 
 _READ_BYTES = 16 * 1024
-"""The read size. It holds 2,300 of the shortest possible messages, which take about 60 ms to parse."""
+"""
+The most that one read takes beyond the current frame.
+
+It holds 2,300 of the shortest possible messages, which take about 60 ms to parse.
+"""
+
+_SEND_BYTES = 512 * 1024
+"""The most that one system call sends. Twisted's default would split each chunk of a download into three."""
 
 _HEAD_END = b"\r\n\r\n"
+_FINAL_BINARY_FRAME = 0x82
 _CUSTOM_CODES = range(3000, 5000)
 
 
@@ -77,6 +88,7 @@ class TransferConnection(WebSocketServerProtocol):
     The server side of one WebSocket.
 
     :param headers: extra headers for the 101 response.
+    :param memory: limits the size of a read.
     """
 
     # Reactor transports provide more methods than any single interface declares.
@@ -93,6 +105,7 @@ class TransferConnection(WebSocketServerProtocol):
         transfer: Transfer,
         limits: ConnectionLimits,
         clock: IReactorTime,
+        memory: TransferMemory,
     ) -> None:
         super().__init__()
         self.clock = clock
@@ -109,8 +122,10 @@ class TransferConnection(WebSocketServerProtocol):
         self._headers = headers
         self._transfer = transfer
         self._limits = limits
+        self._memory = memory
         self._head: bytes | None = b""
         self._message_bytes = 0
+        self._rest_of_frame_bytes = 0
         self._close_pending = False
         self._dropping = False
         self._input_ended = False
@@ -126,6 +141,7 @@ class TransferConnection(WebSocketServerProtocol):
     def connectionMade(self) -> None:
         self._socket = underlying_socket(self.transport)
         underlying_transport(self.transport).bufferSize = _READ_BYTES
+        underlying_transport(self.transport).SEND_LIMIT = _SEND_BYTES
         super().connectionMade()
         self.transport.registerProducer(self._flow_control, True)
 
@@ -169,6 +185,11 @@ class TransferConnection(WebSocketServerProtocol):
             super().dataReceived(_minimal_request(self._handshake))
         if data and not self._close_pending and not self._dropping:
             super().dataReceived(data)
+            underlying_transport(self.transport).bufferSize = self._next_read_bytes()
+
+    def _next_read_bytes(self) -> int:
+        """Return the size of the next read. The rest of a frame is cheap to parse, however long it is."""
+        return max(_READ_BYTES, min(self._rest_of_frame_bytes + _READ_BYTES, self._memory.read_bytes))
 
     def onConnect(self, request: Any) -> tuple[str | None, dict[str, str]]:
         """Return the subprotocol and headers for Autobahn's 101 response."""
@@ -188,11 +209,13 @@ class TransferConnection(WebSocketServerProtocol):
     def onMessageFrameBegin(self, length: int) -> None:
         """Reject an oversized message before its payload arrives."""
         self._message_bytes += length
+        self._rest_of_frame_bytes = length
         if self._message_bytes > MAX_MESSAGE_BYTES:
             self.finish(MESSAGE_TOO_BIG, f"a message may have at most {size_text(MAX_MESSAGE_BYTES)}")
 
     def onMessageFrameData(self, payload: bytes) -> None:
         """Pass payload data to the transfer."""
+        self._rest_of_frame_bytes -= len(payload)
         if self.is_live and payload:
             self.bytes_received += len(payload)
             self._transfer.received(payload)
@@ -251,11 +274,16 @@ class TransferConnection(WebSocketServerProtocol):
         """Whether the client has closed or half-closed the connection."""
         return self._input_ended
 
-    def send(self, message: bytes) -> None:
-        """Send a binary message."""
+    def send(self, data: bytes) -> None:
+        """Send data as binary messages of :data:`SENT_MESSAGE_BYTES`, of which the last may be shorter."""
         if self.is_live and not self._close_pending:
-            self.bytes_sent += len(message)
-            self.sendMessage(message, isBinary=True)  # type: ignore[no-untyped-call]
+            self.bytes_sent += len(data)
+            # Autobahn would copy each message twice, and format a log entry for it.
+            parts: list[bytes | memoryview] = []
+            for start in range(0, len(data), SENT_MESSAGE_BYTES):
+                message = memoryview(data)[start : start + SENT_MESSAGE_BYTES]
+                parts += _binary_frame_header(len(message)), message
+            self.transport.write(b"".join(parts))
 
     def drained(self) -> Deferred[None] | None:
         """Return a Deferred that fires when more data can be written, or ``None`` if it already can."""
@@ -377,6 +405,15 @@ class TransferConnection(WebSocketServerProtocol):
     def progress(self) -> tuple[int, int, int]:
         """Return counters that change whenever the transfer makes progress."""
         return self.bytes_received, self.bytes_sent, self.acked_bytes()
+
+
+def _binary_frame_header(length: int) -> bytes:
+    """Return the header of a server's binary message that has one frame (RFC 6455, section 5.2)."""
+    if length < 126:
+        return struct.pack("!BB", _FINAL_BINARY_FRAME, length)
+    if length < 1 << 16:
+        return struct.pack("!BBH", _FINAL_BINARY_FRAME, 126, length)
+    return struct.pack("!BBQ", _FINAL_BINARY_FRAME, 127, length)
 
 
 def _minimal_request(handshake: Handshake) -> bytes:

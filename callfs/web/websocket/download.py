@@ -27,9 +27,7 @@ from callfs.web.messages import Sender
 from callfs.web.server.http.paced_output import PacedOutput, SourceFailed
 from callfs.web.websocket.caller import working_for
 from callfs.web.websocket.close_codes import NORMAL_CLOSURE, close_code, close_reason
-lazy from callfs.web.websocket.connection import TransferConnection
-
-MESSAGE_BYTES = 64 * 1024
+lazy from callfs.web.websocket.connection import SENT_MESSAGE_BYTES, TransferConnection
 
 _log = Logger()
 
@@ -143,7 +141,7 @@ class DownloadTransfer:
                 raise RangeNotSatisfiable(
                     f"offset {source.offset} is beyond the end of the file, which has {size} bytes", size
                 )
-            output = PacedOutput(self._memory, connection.send, connection.drained, MESSAGE_BYTES)
+            output = PacedOutput(self._memory, connection.send, connection.drained, SENT_MESSAGE_BYTES)
             stack.callback(output.close)
             if self._turn is not None:
                 suspendable = Suspendable(partial(output.suspend, opened.reader), connection.acked_bytes)

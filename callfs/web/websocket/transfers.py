@@ -117,7 +117,9 @@ class WebSocketTransfers:
             raise ServiceUnavailable("the server is stopping")
         if len(self._open) >= self._max_transfers():
             raise ServerBusy("there are too many WebSockets; try again soon")
-        connection = TransferConnection(handshake, self._headers(request), transfer, self._limits, self._clock)
+        connection = TransferConnection(
+            handshake, self._headers(request), transfer, self._limits, self._clock, self._memory
+        )
         connection.factory = self._factory
         connection.opened.addCallback(
             lambda _: self._transfer_started(

@@ -9,8 +9,9 @@ import struct
 
 from callfs.backends.sidecars import CHUNK_BYTES
 from callfs.errors import PeerUnavailable
+from callfs.runtime import transfer_memory
 from callfs.runtime.tcp import underlying_socket
-from callfs.web.websocket.download import MESSAGE_BYTES
+from callfs.web.websocket.connection import SENT_MESSAGE_BYTES as MESSAGE_BYTES
 from callfs.web.websocket.limits import ConnectionLimits
 from callfs.web.websocket.transfers import STOP_CHECK_SECONDS
 from tests.support.engine import settled, turns
@@ -70,6 +71,19 @@ class TestDownload(DownloadCase):
         assert b"".join(messages) == content
         assert [len(message) for message in messages] == [MESSAGE_BYTES] * 10 + [1]
         assert code == 1000
+        await self.all_ended()
+
+    async def test_each_form_of_a_frames_length(self) -> None:
+        for size in (1, 125, 126, 65_535, 65_536):
+            await self.put("/f", content := os.urandom(size))
+            assert await self.messages(await self.open("/f")) == ([content], 1000)
+        await self.all_ended()
+
+    async def test_messages_keep_their_size_with_a_smaller_buffer(self) -> None:
+        await self.put("/f", content := os.urandom(8 * MESSAGE_BYTES))
+        self.patch(transfer_memory, "MAX_BUFFER_BYTES", 150_000)
+        messages, _ = await self.messages(await self.open("/f"))
+        assert (b"".join(messages), set(map(len, messages))) == (content, {MESSAGE_BYTES})
         await self.all_ended()
 
     async def test_large(self) -> None:

@@ -5,6 +5,7 @@ import struct
 from twisted.internet.defer import Deferred
 
 from callfs.errors import InsufficientStorage, OutcomeUnknown
+from callfs.runtime.tcp import underlying_transport
 from callfs.web.websocket.connection import MAX_MESSAGE_BYTES
 from callfs.web.websocket.transfers import STOP_CHECK_SECONDS
 from tests.support.engine import ALICE, BOB, outcome, settled, started, turns
@@ -286,6 +287,18 @@ class TestRefusals(UploadCase):
         client.close(1000)
         assert await client.close_code(answer=False) == 1000
         await self.stored(b"".join(bytes([number]) * MIB for number in range(4)))
+
+    async def test_only_the_rest_of_a_frame_enlarges_a_read(self) -> None:
+        """Whatever follows that frame may be a flood of tiny ones, which are slow to parse."""
+        client, message = await self.upload("/f"), frame(bytes(MIB))
+        connection, payload_start, sent = self.server_end(), len(message) - MIB, 0
+        for rest, extra_bytes in ((100_000, 100_000), (1, 1), (0, 0)):
+            client.transport.write(message[sent : (sent := payload_start + MIB - rest)])
+            await settled(lambda rest=rest: connection.bytes_received == MIB - rest)
+            assert underlying_transport(connection.transport).bufferSize == 16 * 1024 + extra_bytes
+        client.close(1000)
+        assert await client.close_code(answer=False) == 1000
+        await self.stored(bytes(MIB))
 
     async def test_long_message(self) -> None:
         """A message over 1 MiB ends with 1009 at its first bytes, in one frame or in many."""

@@ -23,7 +23,7 @@ class PacedOutput:
     The output of one download, over HTTP or a WebSocket.
 
     :param drained: returns a Deferred that fires when more data can be written, or ``None`` if it already can.
-    :param max_write_bytes: the size that no write exceeds.
+    :param unit_bytes: a larger write of :meth:`copy` is a multiple of this size, unless it ends a chunk.
     :ivar download: set if the download has a turn, which it can then lose and regain between two writes.
     """
 
@@ -32,13 +32,13 @@ class PacedOutput:
         memory: TransferMemory,
         write: Callable[[bytes], None],
         drained: Callable[[], Deferred[None] | None],
-        max_write_bytes: int = CHUNK_BYTES,
+        unit_bytes: int = CHUNK_BYTES,
     ) -> None:
         self.memory = memory
         self.download: Download | None = None
         self._write = write
         self._drained = drained
-        self._max_write_bytes = max_write_bytes
+        self._unit_bytes = unit_bytes
         self._chunk_start, self._chunk = 0, b""
 
     def suspend(self, reader: IBlobReader) -> Suspension:
@@ -89,7 +89,10 @@ class PacedOutput:
             if not self._chunk:
                 await self._read_chunk(reader, position, part.end)
             start = position - self._chunk_start
-            end = min(start + min(self.memory.buffer_bytes, self._max_write_bytes), len(self._chunk))
+            size = self.memory.buffer_bytes
+            if size > self._unit_bytes:
+                size -= size % self._unit_bytes
+            end = min(start + size, len(self._chunk))
             self._write(self._chunk[start:end])
             position += end - start
             if end == len(self._chunk):
