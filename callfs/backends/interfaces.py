@@ -574,6 +574,9 @@ class IPartialUploadStore(Interface):
         :raises callfs.errors.InsufficientStorage: there is not enough free space.
         """
 
+    def create_transient(content_id: str) -> Deferred[IPartialUpload]:
+        """Return an upload that stores nothing but its result. It can only be finished or removed."""
+
     def prepare_staging() -> Deferred[None]:
         """Create the directory for :meth:`adopt`, unless it exists."""
 

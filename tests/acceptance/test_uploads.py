@@ -307,6 +307,35 @@ def test_killed(start_daemon: StartDaemon) -> None:
     assert [path.name for path in (daemon.root / "uploads").iterdir()] == ["results"]
 
 
+def test_killed_while_publishing_from_memory(start_daemon: StartDaemon) -> None:
+    """A small file is published before any of it is in its upload. A client still learns what has happened."""
+    daemon, content = start_daemon(), CONTENT[:20_000]
+    for path, step, overwrite, status, offset in [
+        ("/early", "write.before_command", "false", 200, "0"),
+        ("/late", "write.after_command", "false", 200, "20000"),
+        ("/replaced", "write.after_command", "true", 404, None),
+    ]:
+        url = begun(daemon.client(), len(content), path=path, overwrite=overwrite)
+        assert daemon.terminate() == 0
+        start_failing(daemon, step)
+        with daemon.client().connect() as wire:
+            headers = {**daemon.client().authorization(), **BYTES, "Upload-Offset": "0", "Content-Length": "20000"}
+            wire.send_request("PATCH", url, headers)
+            wire.send_while_unanswered([content])
+            wire.read_to_end()
+        assert daemon.wait_ended() == SIGKILLED, f"{step} was never reached"
+        client = daemon.start().client()
+        if offset is None:
+            assert client.request("PUT", f"/v1/files{path}", b"newer").status < 300
+        answer = look(client, url)
+        assert answer.status == status
+        if offset is not None:
+            assert answer["Upload-Offset"] == offset
+        assert add(client, url, 0, content).status == {"0": 204, "20000": 409, None: 404}[offset]
+        assert client.content(path) == (b"newer" if offset is None else content)
+    assert [path.name for path in (daemon.root / "uploads").iterdir()] == ["results"]
+
+
 def test_too_old(start_daemon: StartDaemon, tmp_path: Path) -> None:
     """An upload to which nothing is added ends, and its bytes go; the audit log has had its path."""
     audit = tmp_path / "audit.log"

@@ -13,6 +13,7 @@ from callfs.errors import (
     BadRequest,
     ChecksumMismatch,
     FileNotFound,
+    InsufficientStorage,
     InternalError,
     PermissionDenied,
     PreconditionFailed,
@@ -30,9 +31,12 @@ from callfs.model import Preconditions
 from callfs.telemetry.metrics import Metrics
 from tests.backends.support import make_local
 from tests.support.damage import flip
+from tests.support.disk_calls import DiskCalls
 from tests.support.engine import ADMIN, ALICE, BOB, EngineCase, outcome, settled, started
 from tests.support.requesters import Visit
 from tests.support.routes import MemoryBody
+
+ONLY_NEW = Preconditions(if_none_match=("*",))
 
 
 def plan(length: int, path: str = "") -> UploadPlan:
@@ -250,6 +254,68 @@ class TestUploads(EngineCase):
         await self.put("/f", b"new")
         await self.refused(FileNotFound, uploads.progress(ALICE, begun.id))
         assert await self.content("/f") == b"new"
+
+    async def test_a_small_upload_syncs_only_its_result(self):
+        uploads = self.make_uploads()
+        upload = await uploads.create(ALICE, replace(plan(3, "/f"), preconditions=ONLY_NEW))
+        with DiskCalls(self.root / "uploads") as calls:
+            patched = await uploads.receive(ALICE, upload.id, 0, MemoryBody(b"abc"))
+            posted = await uploads.create(ALICE, plan(3, "/g"), b"def")
+        assert [name for kind, name in calls.seen if kind == "fsync"] == [
+            name for each in (patched, posted) for name in (f"results/{each.id}.new", "results")
+        ]
+        assert (await self.content("/f"), await self.content("/g")) == (b"abc", b"def")
+        assert (await uploads.progress(ALICE, posted.id)).etag == posted.etag
+
+    async def test_an_interrupted_small_body_is_kept(self):
+        class Body(MemoryBody):
+            async def __anext__(self):
+                if self.taken:
+                    raise BadRequest("the connection was cut")
+                return await super().__anext__()
+
+        uploads = self.make_uploads()
+        upload = await uploads.create(ALICE, plan(8, "/f"))
+        checksum = ExpectedDigest("sha1", hashlib.sha1(b"abcdefgh", usedforsecurity=False).digest())
+        await self.refused(
+            ChecksumMismatch, uploads.receive(ALICE, upload.id, 0, MemoryBody(b"ABCDEFGH"), checksum)
+        )
+        for given, kept in ((checksum, 0), (None, 5)):
+            await self.refused(BadRequest, uploads.receive(ALICE, upload.id, 0, Body(b"abcdefgh"), given))
+            assert (await uploads.progress(ALICE, upload.id)).offset == kept
+        await uploads.receive(ALICE, upload.id, 5, MemoryBody(b"fgh"))
+        assert await self.content("/f") == b"abcdefgh"
+
+    def fail_once(self, error):
+        errors = [error]
+
+        def fail(point):
+            if point == "write.body_complete" and errors:
+                raise errors.pop()
+
+        self.at_point = fail
+
+    async def test_a_small_upload_outlasts_a_failed_publication(self):
+        uploads = self.make_uploads()
+        upload = await uploads.create(ALICE, plan(3, "/f"))
+        self.fail_once(InternalError("not now"))
+        await self.refused(InternalError, uploads.receive(ALICE, upload.id, 0, MemoryBody(b"abc")))
+        assert [each.size for each in await self.local.partial_uploads.load_unfinished()] == [3]
+        assert (await uploads.progress(ALICE, upload.id)).etag is not None
+        assert await self.content("/f") == b"abc"
+
+    async def test_a_small_upload_uses_its_reserved_space_on_a_full_disk(self):
+        uploads = self.make_uploads()
+        upload = await uploads.create(ALICE, plan(3, "/f"))
+        self.fail_once(InsufficientStorage("the disk is full"))
+        await uploads.receive(ALICE, upload.id, 0, MemoryBody(b"abc"))
+        assert await self.content("/f") == b"abc"
+
+    async def test_a_failed_creation_with_content_leaves_nothing(self):
+        uploads = self.make_uploads()
+        self.fail_once(InternalError("not now"))
+        await self.refused(InternalError, uploads.create(ALICE, plan(3, "/f"), b"abc"))
+        assert (uploads.ids, self.unfinished(), await self.store.get("/f")) == ([], set(), None)
 
     async def test_correct_digest_is_accepted(self):
         uploads = self.make_uploads()

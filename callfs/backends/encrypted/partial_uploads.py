@@ -77,6 +77,15 @@ class EncryptedPartialUploadStore:
         stored = await self._store.create(content_id, _encrypt_note(key, content_id, note), size)
         return _EncryptedUpload(stored, self._keys, self._jobs, note)
 
+    @returns_deferred
+    async def create_transient(self, content_id: str) -> IPartialUpload:
+        """See :meth:`IPartialUploadStore.create_transient`."""
+        stored = await self._store.create_transient(content_id)
+        if not (number := key_number(content_id)):
+            return stored
+        await self._keys.require(number)
+        return _EncryptedUpload(stored, self._keys, self._jobs)
+
     def prepare_staging(self) -> Deferred[None]:
         """See :meth:`IPartialUploadStore.prepare_staging`."""
         return self._store.prepare_staging()

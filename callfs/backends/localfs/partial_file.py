@@ -199,6 +199,11 @@ class PartialFile:
         with self._hash_lock:
             self._written += count
 
+    @property
+    def is_at_checkpoint(self) -> bool:
+        """Whether :meth:`checkpoint` has nothing to do."""
+        return self._written == self.durable_bytes and not (self.reserves_in_steps and self._reserved_bytes)
+
     def checkpoint(self) -> int:
         """
         Make the written data durable, then record its size in the log.

@@ -57,6 +57,7 @@ class LocalPartialUploadStore:
         self._jobs = jobs
         self._directory = disk.layout.uploads
         self._results = f"{self._directory}/results"
+        self._has_directories = False
 
     @returns_deferred
     async def create(self, content_id: str, note: bytes, size: int | None) -> IPartialUpload:
@@ -67,11 +68,25 @@ class LocalPartialUploadStore:
         return content
 
     def _create(self, file: PartialFile, note: bytes, size: int | None, reservation: Reservation) -> None:
+        self._create_directories()
+        file.create(note, size, reservation)
+
+    def _create_directories(self) -> None:
         self._disk.layout.create()
         for directory in (self._directory, self._results):
             if make_directory(directory):
                 self._disk.directory_sync.sync(os.path.dirname(directory))
-        file.create(note, size, reservation)
+        self._has_directories = True
+
+    @returns_deferred
+    async def create_transient(self, content_id: str) -> IPartialUpload:
+        """See :meth:`IPartialUploadStore.create_transient`."""
+        file = PartialFile(self._disk, self._directory, content_id)
+        file.changed_at = self._disk.now()
+        content = LocalPartialUpload(content_id, file, self._jobs, self._results)
+        if not self._has_directories:
+            await content.run(self._create_directories)
+        return content
 
     def prepare_staging(self) -> Deferred[None]:
         """See :meth:`IPartialUploadStore.prepare_staging`."""
@@ -245,6 +260,8 @@ class LocalPartialUpload:
 
     def checkpoint(self) -> Deferred[int]:
         """See :meth:`IPartialUpload.checkpoint`."""
+        if not self._lock.locked and self._file.is_at_checkpoint:
+            return succeed(self.size)
         return self.run(self._file.checkpoint)
 
     def rollback(self) -> Deferred[None]:
@@ -262,7 +279,7 @@ class LocalPartialUpload:
 
     def start_hashing(self) -> None:
         """See :meth:`IPartialUpload.start_hashing`."""
-        if self._hashing is None:
+        if self._hashing is None and self._file.written_bytes:
             self._hashing = self._hash()
 
             def on_done(_result: object) -> None:

@@ -59,8 +59,43 @@ async def append_body(
                 await content.checkpoint()
                 since_checkpoint = 0
         if checksum is not None and hasher is not None:
-            if hasher.digest() != checksum.value:
-                raise ChecksumMismatch(f"the body's {checksum.algorithm} digest does not match the declared digest")
+            _check_digest(checksum, hasher.digest())
             should_keep = True
     finally:
         await (content.checkpoint() if should_keep else content.rollback())
+
+
+async def collect_body(
+    content: IPartialUpload, length: int, body: Source, checksum: ExpectedDigest | None
+) -> bytes:
+    """
+    Return a small body that is the whole content of an upload, without appending it.
+
+    If the body is interrupted, its bytes are appended as by :func:`append_body`.
+    """
+    data, chunks = bytearray(), aiter(body)
+    try:
+        while len(data) <= length and (chunk := await anext(chunks, b"")):
+            data += chunk
+    except Exception:
+        if checksum is None and data:
+            await append_durably(content, bytes(data))
+        raise
+    if len(data) > length:
+        raise length_exceeded(length)
+    if checksum is not None:
+        _check_digest(checksum, hashlib.new(checksum.algorithm, data, usedforsecurity=False).digest())
+    return bytes(data)
+
+
+async def append_durably(content: IPartialUpload, data: bytes) -> None:
+    """Append data to an upload, and make it durable."""
+    try:
+        await content.write(data)
+    finally:
+        await content.checkpoint()
+
+
+def _check_digest(checksum: ExpectedDigest, digest: bytes) -> None:
+    if digest != checksum.value:
+        raise ChecksumMismatch(f"the body's {checksum.algorithm} digest does not match the declared digest")

@@ -3,7 +3,7 @@
 import msgspec
 
 from callfs.errors import BadRequest, PayloadTooLarge
-from callfs.fs.write.spec import WriteSpec
+from callfs.fs.write.spec import MAX_COLLECTED_BYTES, WriteSpec
 from callfs.fs.write.token_writes import is_within_token
 from callfs.model import Level, Principal
 from callfs.paths import ROOT, is_within
@@ -32,7 +32,7 @@ class UploadPlan(WriteSpec, frozen=True, kw_only=True, omit_defaults=True):
     :param concat: :data:`PARTIAL` for a part, the list of parts for a concatenation, or empty for an ordinary
         upload.
     :param found: the entity tag at the path before the first attempt to publish, empty if there was no file, or
-        ``None`` before that attempt.
+        ``None`` before that attempt. It is recorded only for an upload that may replace any file.
     :param continued_by: the key that last took the upload over, or an empty string for one in the configuration.
     :param part_of: for the chunks of a link, the path of their file.
     :param erase_serial: the latest serial when the upload began; see :mod:`callfs.metadata.erase_orders`.
@@ -67,6 +67,11 @@ class UploadPlan(WriteSpec, frozen=True, kw_only=True, omit_defaults=True):
     def is_part(self) -> bool:
         """Whether this is a part for concatenation, which does not become a file on its own."""
         return not self.path
+
+    @property
+    def fits_memory(self) -> bool:
+        """Whether the file is published from memory if one request brings all of it."""
+        return not (self.is_part or self.deferred) and 0 < self.length <= MAX_COLLECTED_BYTES
 
     def claimed_bytes(self, received: int) -> int:
         """Return what the upload takes from its user's quota. A link's visitor cannot claim more than was sent."""

@@ -1,4 +1,4 @@
-"""Admission of uploads, and publication of content that has been collected in a file on this node's disk."""
+"""Admission of uploads, and publication of content that has been collected on this node."""
 
 from collections.abc import Collection, Coroutine
 from typing import Any
@@ -86,7 +86,7 @@ async def poll_publication(context: FileContext, publishing: Coroutine[Any, Any,
 
 
 async def publish_staged(
-    context: FileContext, principal: Principal, path: str, spec: WriteSpec, content: IPartialUpload
+    context: FileContext, principal: Principal, path: str, spec: WriteSpec, content: IPartialUpload | bytes
 ) -> Written:
     """
     Publish a complete file. If a plaintext copy belongs on this node's disk, plaintext data is linked to it.
@@ -98,17 +98,20 @@ async def publish_staged(
     existing = await context.metadata.get(path)
     if existing is not None and spec.content_id is not None and existing.content_id == spec.content_id:
         return Written(existing, True)
+
+    def write(spec: WriteSpec) -> Write:
+        publisher = Publisher(context, principal, path, spec)
+        publisher.outlasts_request = True
+        return Write(publisher)
+
+    if isinstance(content, bytes):
+        return await write(spec).store(Source(content, len(content)))
     own_id = context.settings.instance_id
 
     async def link(locations: Collection[str]) -> BlobRef | None:
         blob_id = await context.new_blob_id(LocalPlacement(own_id))
         committed = await content.as_blob(blob_id) if own_id in locations else None
         return None if committed is None else NewContent.committed(blob_id, LocalPlacement(own_id), committed).blob
-
-    def write(spec: WriteSpec) -> Write:
-        publisher = Publisher(context, principal, path, spec)
-        publisher.outlasts_request = True
-        return Write(publisher)
 
     if (written := await write(spec).adopt(link)) is not None:
         return written

@@ -4,6 +4,10 @@ Management of a node's unfinished uploads, from creation to publication.
 Clients treat an offset equal to the length as success, so that offset is reported only once the file exists. The
 request that delivers the last byte therefore also applies the publishing command. If the command's outcome is
 unknown, the next request for the upload's offset resolves it. An upload that is rejected at that point is deleted.
+
+A small upload that arrives in one request is published from memory, because its client is told of no offset before
+the file exists. Its bytes reach the upload's own storage only if that request or the publication is interrupted.
+If that request also creates the upload, nobody can resume it, so it is *transient*: only its result is stored.
 """
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterable, Sequence
@@ -24,6 +28,7 @@ from callfs.errors import (
     Conflict,
     ContentLost,
     FileNotFound,
+    InsufficientStorage,
     InternalError,
     KeyUnavailable,
     OutcomeUnknown,
@@ -46,7 +51,7 @@ from callfs.fs.uploads.errors import (
     to_precondition_failed,
     upload_not_found,
 )
-from callfs.fs.uploads.intake import Source, append_body
+from callfs.fs.uploads.intake import Source, append_body, append_durably, collect_body
 from callfs.fs.uploads.plan import Part, Progress, StoredFile, UploadPlan, with_length
 from callfs.fs.uploads.publish import (
     account_of,
@@ -62,6 +67,7 @@ from callfs.fs.uploads.takeover_lock import TakeoverLock
 from callfs.fs.write.spec import ExpectedDigest
 from callfs.ids import with_key_number
 from callfs.metadata.buckets.multipart import RESULT_RETENTION_SECONDS, offset_mismatch
+from callfs.metadata.commands import Written
 from callfs.model import LocalPlacement, Principal
 from callfs.runtime import requesters
 from callfs.runtime.deferreds import Signal, returns_deferred
@@ -88,7 +94,12 @@ _log = Logger()
 
 
 class _Upload:
-    """One unfinished upload."""
+    """
+    One unfinished upload.
+
+    :ivar collected: the whole content, while it is being published from memory.
+    :ivar may_be_published: whether a publication from memory may have succeeded without leaving a result.
+    """
 
     def __init__(self, content: IPartialUpload, plan: UploadPlan, lock: TakeoverLock) -> None:
         self.content = content
@@ -100,6 +111,9 @@ class _Upload:
         self.error: CallFSError | None = None
         self.idle_timer: IDelayedCall | None = None
         self.claimed_size = 0
+        self.collected: bytes | None = None
+        self.may_be_published = False
+        self.is_transient = False
 
     def claim(self, size: int) -> None:
         """Set the size that the body in progress may give an upload of unknown length."""
@@ -116,11 +130,17 @@ class _Upload:
     @property
     def is_complete(self) -> bool:
         """Whether all bytes have been received."""
-        return not self.plan.deferred and self.content.size >= self.plan.length
+        return not self.plan.deferred and self.received_bytes >= self.plan.length
+
+    @property
+    def received_bytes(self) -> int:
+        """The offset at which the next request must continue."""
+        return self.content.size if self.collected is None and self.stored is None else self.plan.length
 
     async def change_plan(self, plan: UploadPlan) -> None:
-        """Replace the plan durably."""
-        await self.content.set_note(msgspec.json.encode(plan))
+        """Replace the plan durably, unless the upload is transient."""
+        if not self.is_transient:
+            await self.content.set_note(msgspec.json.encode(plan))
         self.plan = plan
 
 
@@ -180,7 +200,8 @@ class UnfinishedUploads:
         """Make an upload from an earlier run usable. Raises the errors of :meth:`IPartialUpload.open`."""
         await content.open()
         if content.id in self._unreadable:  # a concurrent request may have been first
-            self._add(content, msgspec.json.decode(content.note, type=UploadPlan))
+            upload = self._add(content, msgspec.json.decode(content.note, type=UploadPlan))
+            upload.may_be_published = upload.plan.fits_memory and not upload.is_complete
             del self._unreadable[content.id]
 
     def stop(self) -> Deferred[None]:
@@ -324,10 +345,11 @@ class UnfinishedUploads:
         uploads = self._oldest_first(found).values()
         return [self._progress(each) for each in uploads if of_everyone or each.plan.is_open_to(principal, account)]
 
-    async def create(self, principal: Principal, plan: UploadPlan) -> Progress:
+    async def create(self, principal: Principal, plan: UploadPlan, data: bytes | None = None) -> Progress:
         """
         Create an upload, provided that it could be published in the current state.
 
+        :param data: the whole content of an upload that :attr:`~UploadPlan.fits_memory`, which is then published.
         :raises callfs.errors.PreconditionFailed: a conflict or a lock prevents the file from being written.
         :raises callfs.errors.RateLimited: the user has too many unfinished uploads.
         :raises callfs.errors.InsufficientStorage: there is not enough free space for the upload.
@@ -343,21 +365,25 @@ class UnfinishedUploads:
                 return True
             return isinstance(refusal, QuotaExceeded) and await self._remove_superseded(refusal, principal, plan)
 
-        create = partial(self._create_within_limits, principal, plan)
+        create = partial(self._create_within_limits, principal, plan, data)
         # The parts of a concatenation may be from an earlier credential.
         created = await (create() if plan.is_final else admit_making_room(create, remove))
+        if data is not None:
+            with after_storing():
+                return await self._publish_and_wait(principal, created)
         return (
             self._progress(created)
             if plan.length or plan.is_part
             else await self._publish_and_wait(principal, created)
         )
 
-    async def _create_within_limits(self, principal: Principal, plan: UploadPlan) -> _Upload:
+    async def _create_within_limits(self, principal: Principal, plan: UploadPlan, data: bytes | None) -> _Upload:
         # Register the upload even if the client disconnects, or its reserved space would never be released.
-        return await self.context.background.run(self._reserve_and_create(principal, plan, requesters.current()))
+        creation = self._reserve_and_create(principal, plan, data, requesters.current())
+        return await self.context.background.run(creation)
 
     async def _reserve_and_create(
-        self, principal: Principal, plan: UploadPlan, requester: Requester | None
+        self, principal: Principal, plan: UploadPlan, data: bytes | None, requester: Requester | None
     ) -> _Upload:
         context, uploader = self.context, Uploader.of(principal)
         async with reservation_lock(context, principal, plan.path, requester):
@@ -368,7 +394,7 @@ class UnfinishedUploads:
                     raise RateLimited(
                         f"you have {limit} unfinished uploads on this node; finish or delete some first", 60
                     )
-                return await self._create(upload_id, plan)
+                return await self._create(upload_id, plan, data)
 
     async def peek(self, principal: Principal, upload_id: str) -> Progress:
         """Return the state of an upload or its result, without interrupting or publishing it."""
@@ -398,10 +424,28 @@ class UnfinishedUploads:
 
     async def _catch_up(self, upload: _Upload) -> int:
         """Sync, claim and start to hash what earlier requests have written, and return the upload's offset."""
-        stored_bytes = await upload.content.checkpoint()
+        if upload.may_be_published:
+            with suppress(RetryableError):  # the client then sends the content again, and the publication decides
+                await self.context.background.run(self._recover_result(upload))
+        await upload.content.checkpoint()
         self._reindex(upload)  # the last write of a cancelled request can outlast it
         upload.content.start_hashing()
-        return stored_bytes
+        return upload.received_bytes
+
+    async def _recover_result(self, upload: _Upload) -> None:
+        """
+        Finish an upload whose content was published from memory, if it was.
+
+        :raises callfs.errors.FileNotFound: another writer has changed the path since the attempt.
+        """
+        plan = upload.plan
+        existing = await self.context.metadata.get(plan.path)
+        if existing is not None and existing.content_id == plan.content_id:
+            await self._store_result(upload, Written(existing, True))
+        elif plan.found is not None and await self._was_replaced(upload):
+            await self._delete(upload)
+            raise upload_not_found()
+        upload.may_be_published = False
 
     async def receive(
         self,
@@ -456,6 +500,8 @@ class UnfinishedUploads:
                     reservation = self._reservation(principal, upload.plan, [upload_id])
                     with waiting_for(Cause.STORAGE):
                         await reservation.append(upload.content, body, checksum, upload.claim)
+                elif upload.plan.fits_memory and body.declared_length == remaining == upload.plan.length:
+                    upload.collected = await collect_body(upload.content, remaining, body, checksum)
                 else:
                     with waiting_for(Cause.STORAGE):
                         await append_body(upload.content, remaining, body, checksum)
@@ -582,10 +628,14 @@ class UnfinishedUploads:
         return await to_local_blob(self.context, content), content.size
 
     @returns_deferred
-    async def _create(self, upload_id: str, plan: UploadPlan) -> _Upload:
+    async def _create(self, upload_id: str, plan: UploadPlan, data: bytes | None) -> _Upload:
         assert self._contents is not None
-        length = None if plan.deferred else plan.length
-        upload = self._add(await self._contents.create(upload_id, msgspec.json.encode(plan), length), plan)
+        if data is None:
+            length = None if plan.deferred else plan.length
+            upload = self._add(await self._contents.create(upload_id, msgspec.json.encode(plan), length), plan)
+        else:
+            upload = self._add(await self._contents.create_transient(upload_id), plan)
+            upload.collected, upload.is_transient = data, True
         self._watch_for_idleness(upload)
         return upload
 
@@ -597,6 +647,8 @@ class UnfinishedUploads:
     def _release_if_idle(self, upload: _Upload, previous_bytes: int) -> None:
         if upload.content.written_bytes - previous_bytes >= _MIN_PROGRESS_BYTES:
             self._watch_for_idleness(upload)
+        elif upload.is_transient and not upload.is_publishing:
+            self._unregister(upload)  # its request has ended during the creation
         elif not upload.is_complete:
             releasing = upload.content.release_space()
             # The backend logs a disk error.
@@ -665,15 +717,29 @@ class UnfinishedUploads:
     async def _publish(self, principal: Principal, upload: _Upload) -> None:
         """Publish an upload. This never fails, because the result or error is stored on the upload."""
         try:
+            await self._attempt_publication(principal, upload)
+            if upload.is_transient:
+                self._unregister(upload)
+            elif upload.collected is not None and upload.content.id in self._open:
+                await self._keep_collected(upload, upload.collected)
+                if upload.is_complete and isinstance(upload.error, InsufficientStorage):
+                    upload.error = None
+                    await self._attempt_publication(principal, upload)  # the upload's own space was reserved
+        finally:
+            upload.is_publishing, upload.collected = False, None
+            upload.published.fire()
+
+    async def _attempt_publication(self, principal: Principal, upload: _Upload) -> None:
+        try:
             principal = await self.context.users.current(principal)
             await check_not_erased(self.context, upload.plan)
             if await self._was_replaced(upload):
                 raise upload_not_found()
             spec = msgspec.structs.replace(upload.plan, size=upload.plan.length)
-            readers = spec.outcome(await publish_staged(self.context, principal, spec.path, spec, upload.content))
-            stored = StoredFile(plan=upload.plan, etag=f'"{upload.plan.content_id}"', readers=readers)
-            await self._store_result(upload, stored)
-            upload.stored = stored
+            content = upload.content if upload.collected is None else upload.collected
+            await self._store_result(
+                upload, await publish_staged(self.context, principal, spec.path, spec, content)
+            )
         except AuthenticationFailed as error:
             upload.error = error  # another key of the user can finish the upload
         except TRANSIENT_ERRORS as error:
@@ -686,9 +752,14 @@ class UnfinishedUploads:
         except Exception:
             _log.failure("the upload of {path} can't be finished", event="upload_failed", path=upload.plan.path)
             upload.error = InternalError("the upload cannot be finished at the moment")
-        finally:
-            upload.is_publishing = False
-            upload.published.fire()
+
+    async def _keep_collected(self, upload: _Upload, data: bytes) -> None:
+        """Store the content of an upload that remains after an attempt to publish it from memory."""
+        try:
+            await append_durably(upload.content, data)
+        except CallFSError:
+            upload.may_be_published = True
+        upload.collected = None
 
     async def _was_replaced(self, upload: _Upload) -> bool:
         """
@@ -697,12 +768,14 @@ class UnfinishedUploads:
         In that case the upload is not published again, because the path's current state is newer.
         """
         plan = upload.plan
+        if plan.preconditions.if_none_match is not None:
+            return False  # the condition decides
         existing = await self.context.metadata.get(plan.path)
         found = "" if existing is None else existing.etag or ""
         if plan.found is None:
             await self._record_found(upload, found)
             return False
-        return plan.preconditions.if_none_match is None and found not in (plan.found, f'"{plan.content_id}"')
+        return found not in (plan.found, f'"{plan.content_id}"')
 
     async def _record_found(self, upload: _Upload, found: str | None) -> None:
         """Durably record the path's entity tag before an attempt. ``None`` means that no attempt is unresolved."""
@@ -716,13 +789,16 @@ class UnfinishedUploads:
                 raise
             upload.plan = plan
 
-    async def _store_result(self, upload: _Upload, stored: StoredFile) -> None:
+    async def _store_result(self, upload: _Upload, written: Written) -> None:
         """Replace the upload's data with its result. The file exists even if this fails."""
+        plan = upload.plan
+        stored = StoredFile(plan=plan, etag=f'"{plan.content_id}"', readers=plan.outcome(written))
         try:
             await upload.content.finish(msgspec.json.encode(stored))
         except CallFSError:
             await upload.content.remove()
         self._unregister(upload)
+        upload.stored = stored
 
     async def _remove_expired(self) -> None:
         assert self._contents is not None

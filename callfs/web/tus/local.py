@@ -198,6 +198,8 @@ class LocalUploads:
         has_body = request.body.declared_length != 0 and _has_upload_data(request)
         if not has_body and not await has_empty_body(request):
             raise _wrong_content_type()
+        if has_body and not self._creates_shared and (data := _whole_content(request, plan)) is not None:
+            return self._created_response(await self._uploads.create(request.principal, plan, data))
         service = self._shared if self._creates_shared else self._uploads
         progress = await service.create(request.principal, plan)
         if has_body:
@@ -351,6 +353,13 @@ def _has_upload_data(request: Request) -> bool:
     # Clients that are generated from the OpenAPI description can send only the generic type.
     is_generic = content_type == OCTET_STREAM and request.header("tus-resumable") is None
     return content_type == tus.CONTENT_TYPE or is_generic
+
+
+def _whole_content(request: Request, plan: UploadPlan) -> bytes | None:
+    """Return the body of a creation request if it is a whole small file that has arrived and needs no checks."""
+    if not plan.fits_memory or request.body.declared_length != plan.length or "upload-checksum" in request.headers:
+        return None
+    return request.body.read_if_buffered(plan.length)
 
 
 def _wrong_content_type() -> UnsupportedMediaType:
