@@ -25,6 +25,8 @@ daemon's imports.
 - ``keys``: ``--key-file``, and the encryption keys of commands that work without a daemon
 """
 
+__lazy_modules__ = ["click.shell_completion", "difflib"]
+
 import difflib
 import errno
 import os

@@ -20,7 +20,7 @@ from callfs.cli.output import count_text, size_text, table
 from callfs.cli.quantities import Duration, Size
 from callfs.cli.recall import Recall
 from callfs.client import Client, Policy, PolicyPreview
-from callfs.client.policies import PolicyValue
+from callfs.client.values.policies import PolicyValue
 from callfs.runtime.quantities import amount_text
 
 FIELDS = ("survive", "min_survive", "shards", "shards_from", "s3_after")

@@ -26,7 +26,7 @@ The package imports no server code. Apart from the fsspec adapter, it depends on
 ``thumbnails.py``        :class:`Thumbnail` and its method
 ``tokens.py``            :class:`Token` and the method that signs one
 ``names.py``             :func:`safe_join`, for untrusted names
-``values.py``            Return values, such as :class:`Entry`, :class:`Stored` and :class:`Link`
+``values/``              Return values, such as :class:`Entry`, :class:`Stored` and :class:`Link`
 ``changes.py``           The change feed: :class:`Change`, :class:`ChangePage`, :class:`Watch` and its methods
 ``webhooks.py``          :class:`Webhook`, :class:`WebhookTest` and their methods
 ``policies.py``          :class:`Policy`, :class:`PolicyPreview` and their methods
@@ -56,17 +56,35 @@ The package imports no server code. Apart from the fsspec adapter, it depends on
 =======================  ==================================================================
 """
 
-# asyncio would delay every command.
-__lazy_modules__ = ["callfs.client.aio.client", "callfs.client.aio.locks", "callfs.client.aio.streams"]
+# asyncio, and the creation of all dataclasses, would delay every command.
+__lazy_modules__ = [
+    "callfs.client.aio.client",
+    "callfs.client.aio.locks",
+    "callfs.client.aio.streams",
+    "callfs.client.local_files",
+    "callfs.client.moves",
+    "callfs.client.values.accounts",
+    "callfs.client.values.changes",
+    "callfs.client.values.erase",
+    "callfs.client.values.grants",
+    "callfs.client.values.history",
+    "callfs.client.values.links",
+    "callfs.client.values.policies",
+    "callfs.client.values.sign_in",
+    "callfs.client.values.sync_state",
+    "callfs.client.values.thumbnails",
+    "callfs.client.values.tokens",
+    "callfs.client.values.uploads",
+    "callfs.client.values.usage",
+    "callfs.client.values.webhooks",
+]
 
-from callfs.client.accounts import Account, Key, Me, NewUser
 from callfs.client.aio.client import AsyncClient
 from callfs.client.aio.locks import AsyncLock
 from callfs.client.aio.streams import AsyncDownload, AsyncWatch
-from callfs.client.changes import Change, ChangePage, Watch
+from callfs.client.changes import Watch
 from callfs.client.client import Client
 from callfs.client.downloads import Download
-from callfs.client.erase import Erased, PendingErase
 from callfs.client.errors import (
     ApiError,
     AuthenticationFailed,
@@ -117,8 +135,17 @@ from callfs.client.errors import (
     UnsupportedMediaType,
     UriTooLong,
 )
-from callfs.client.grants import Access, AccessKey, AccessLink, Grant, Owner, PrivateEntry, SharedDirectory
-from callfs.client.history import (
+from callfs.client.local_files import safe_local_join
+from callfs.client.locks import Lock
+from callfs.client.moves import Moved, Reader
+from callfs.client.names import safe_join
+from callfs.client.servers import connect
+from callfs.client.values import Entry, Stored
+from callfs.client.values.accounts import Account, Key, Me, NewUser, User
+from callfs.client.values.changes import Change, ChangePage
+from callfs.client.values.erase import Erased, PendingErase
+from callfs.client.values.grants import Access, AccessKey, AccessLink, Grant, Owner, PrivateEntry, SharedDirectory
+from callfs.client.values.history import (
     Device,
     DeviceActivity,
     HistoryItem,
@@ -130,19 +157,15 @@ from callfs.client.history import (
     RollbackStep,
     WayIn,
 )
-from callfs.client.local_files import safe_local_join
-from callfs.client.locks import Lock
-from callfs.client.moves import Moved, Reader
-from callfs.client.names import safe_join
-from callfs.client.policies import Policy, PolicyPreview, RecallBatch
-from callfs.client.servers import connect
-from callfs.client.sign_in import Invitation, Login, Session
-from callfs.client.sync_state import SyncState
-from callfs.client.thumbnails import Thumbnail
-from callfs.client.tokens import Token
-from callfs.client.usage import HistoryUsage, Usage, UsageByUser
-from callfs.client.values import Entry, Link, OwnLink, Stored, UnfinishedUpload, User
-from callfs.client.webhooks import SkippedMessage, Webhook, WebhookTest
+from callfs.client.values.links import Link, OwnLink
+from callfs.client.values.policies import Policy, PolicyPreview, RecallBatch
+from callfs.client.values.sign_in import Invitation, Login, Session
+from callfs.client.values.sync_state import SyncState
+from callfs.client.values.thumbnails import Thumbnail
+from callfs.client.values.tokens import Token
+from callfs.client.values.uploads import UnfinishedUpload
+from callfs.client.values.usage import HistoryUsage, Usage, UsageByUser
+from callfs.client.values.webhooks import SkippedMessage, Webhook, WebhookTest
 
 __all__ = [
     "Access",

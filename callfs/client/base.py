@@ -1,5 +1,7 @@
 """The base of :class:`~callfs.client.Client`: sends requests, retries them and decodes the responses."""
 
+__lazy_modules__ = ["ssl"]
+
 import copy
 import json
 import re

@@ -1,8 +1,11 @@
 """Request bodies: their size, their chunks, and whether they can be sent again."""
 
+__lazy_modules__ = ["hashlib"]
+
 import hashlib
 import io
 from collections.abc import Callable, Iterable, Iterator
+from functools import cached_property
 from typing import BinaryIO
 
 from callfs.client import calls
@@ -40,11 +43,14 @@ class Body:
         self._sha256 = sha256
         self._chunks = chunks
         self._progress = progress
-        self._sent_hash = hashlib.sha256()
         self.size = size
         self.repeatable = repeatable
         self.started = False
         self._reported = 0
+
+    @cached_property
+    def _sent_hash(self) -> hashlib._Hash:
+        return hashlib.sha256()
 
     def digest(self) -> bytes:
         """

@@ -5,6 +5,8 @@ Every wait is inside :func:`interruptible`. Once a call is canceled, its current
 other, so it sends nothing more. Outside a :class:`Call`, the functions of this module have no effect.
 """
 
+__lazy_modules__ = ["concurrent.futures"]
+
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future

@@ -9,6 +9,8 @@ An overloaded server queues large transfers. It neither reads nor answers them u
 does not refuse them while another transfer of the same client moves. The timeout is extended in the same way.
 """
 
+__lazy_modules__ = ["callfs.runtime.tls_client", "ssl"]
+
 import math
 import os
 import select

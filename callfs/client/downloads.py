@@ -6,6 +6,8 @@ range that follows on from the previous one is twice as long. All ranges are con
 Small reads are served from a cache of recent blocks.
 """
 
+__lazy_modules__ = ["hashlib"]
+
 import errno
 import hashlib
 import io

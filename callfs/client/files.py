@@ -1,5 +1,7 @@
 """The client's methods that list, read, move, change and delete files."""
 
+__lazy_modules__ = ["callfs.client.local_files", "callfs.client.moves", "callfs.client.values.history"]
+
 import os
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
@@ -8,17 +10,18 @@ from http import HTTPStatus
 from pathlib import Path
 from urllib.parse import quote, unquote
 
-from callfs.client import local_files
 from callfs.client.arguments import ServerPath, mode_text, path_text, time_text
 from callfs.client.base import FILES, json_request, path_target
 from callfs.client.bodies import Progress
 from callfs.client.connections import Request, Response
 from callfs.client.downloads import Download, Fetch
 from callfs.client.errors import ApiError, FileNotFound, NotADirectory, NotCallFS
-from callfs.client.history import HISTORY, Retention, parse_retention
+from callfs.client.history import HISTORY, parse_retention
+from callfs.client.local_files import Target, save
 from callfs.client.moves import Moved, parse_moved
 from callfs.client.readers import LOCAL, PRIVATE, ReaderMethods
 from callfs.client.values import NOT_CALLFS, READERS_HEADER, Entry, Stored, from_headers, from_listing
+from callfs.client.values.history import Retention
 
 MAX_DEPTH = 1000
 SEARCH = "/v1/search"
@@ -184,10 +187,8 @@ class FileMethods(ReaderMethods):
         :param version: a version from :meth:`history`, instead of the current one.
         :raises OSError: the local file cannot be written.
         """
-        destination = local_files.Target(Path(target), dir_fd, overwrite, private)
-        return local_files.save(
-            destination, lambda start, etag: self._open(path, version, start, None, etag), progress
-        )
+        destination = Target(Path(target), dir_fd, overwrite, private)
+        return save(destination, lambda start, etag: self._open(path, version, start, None, etag), progress)
 
     def _open(
         self, path: ServerPath, version: str | None, start: int, end: int | None, etag: str | None

@@ -1,5 +1,7 @@
 """The client's methods for share links."""
 
+__lazy_modules__ = ["callfs.client.values.links"]
+
 from collections.abc import Sequence
 from datetime import datetime
 from urllib.parse import quote
@@ -8,7 +10,7 @@ from callfs.client.arguments import ServerPath, path_text
 from callfs.client.base import BaseClient, json_request
 from callfs.client.connections import Request
 from callfs.client.errors import NotAFile
-from callfs.client.values import Link, OwnLink, parse_own_link
+from callfs.client.values.links import Link, OwnLink, parse_own_link
 
 _LINKS = "/v1/links"
 

@@ -5,6 +5,8 @@ Keeps several requests in flight, so that work on many entries does not wait for
 walk of a tree. Both deliver their results in the order of a plain loop, in the caller's thread.
 """
 
+__lazy_modules__ = ["concurrent.futures", "queue"]
+
 import bisect
 import heapq
 import itertools
@@ -12,7 +14,6 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence, Sized
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import copy_context
-from dataclasses import dataclass, field
 from functools import partial
 from queue import SimpleQueue
 from types import TracebackType
@@ -94,7 +95,6 @@ def run_all[T, R](
         )
 
 
-@dataclass(eq=False)
 class _Task:
     """
     One call of :func:`run_all`.
@@ -104,13 +104,14 @@ class _Task:
     :ivar outcome: the finished call.
     """
 
-    number: int
-    call: Callable[[], Any]
-    paths: set[str]
-    ancestors: set[str]
-    blockers: int = 0
-    followers: list[_Task] = field(default_factory=list)
-    outcome: Future[Any] | None = None
+    def __init__(self, number: int, call: Callable[[], Any], paths: set[str], ancestors: set[str]) -> None:
+        self.number = number
+        self.call = call
+        self.paths = paths
+        self.ancestors = ancestors
+        self.blockers = 0
+        self.followers: list[_Task] = []
+        self.outcome: Future[Any] | None = None
 
 
 class _Schedule:

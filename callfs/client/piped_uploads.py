@@ -5,6 +5,8 @@ The stream is sent part by part, and its length is declared at the end (tus 1.0)
 one in flight and the next one, which is read concurrently.
 """
 
+__lazy_modules__ = ["concurrent.futures"]
+
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress

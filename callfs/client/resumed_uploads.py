@@ -5,6 +5,8 @@ The server reports how many bytes it has received (tus 1.0). The URL of each unf
 state file under ``~/.cache/callfs/uploads``.
 """
 
+__lazy_modules__ = ["hashlib"]
+
 import hashlib
 import os
 import time

@@ -1,5 +1,7 @@
 """Retries of requests that are safe to repeat while the server or the network is unavailable."""
 
+__lazy_modules__ = ["random"]
+
 import random
 import time
 from collections.abc import Callable
@@ -61,6 +63,10 @@ def looks_like_outage(error: CallFSError) -> bool:
     return is_cut(error) or (isinstance(error, ApiError) and not error.code and error.status in GATEWAY_STATUSES)
 
 
+def _jitter() -> float:
+    return random.random()  # noqa: S311 (it only spreads out the retries)
+
+
 class Retries:
     """
     A retry loop with exponential backoff.
@@ -74,7 +80,7 @@ class Retries:
         timeout_seconds: float,
         seconds: Callable[[], float] = time.monotonic,
         sleep: Callable[[float], object] = calls.sleep,
-        jitter: Callable[[], float] = random.random,
+        jitter: Callable[[], float] = _jitter,
     ) -> None:
         self._timeout_seconds = timeout_seconds
         self._seconds = seconds

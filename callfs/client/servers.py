@@ -4,6 +4,8 @@ Stores server URLs and API keys by name in ``~/.config/callfs/servers.json``, wh
 For scripts, the environment variables ``CALLFS_CLIENT_URL`` and ``CALLFS_CLIENT_KEY`` define the default server.
 """
 
+__lazy_modules__ = ["callfs.runtime.tls_client", "ssl"]
+
 import json
 import os
 import re

@@ -1,31 +1,18 @@
 """Thumbnails: the value, and the client's method."""
 
+__lazy_modules__ = ["callfs.client.values.thumbnails"]
+
 import struct
-from dataclasses import dataclass, field
 from typing import Literal
 
 from callfs.client.arguments import ServerPath, path_text
 from callfs.client.base import BaseClient, path_target
 from callfs.client.connections import Request
 from callfs.client.errors import ContentDamaged
+from callfs.client.values.thumbnails import Thumbnail
 
 _JPEG = "image/jpeg"
 _JPEG_FRAME_MARKERS = (0xFFC0, 0xFFC1, 0xFFC2)
-
-
-@dataclass(frozen=True, slots=True)
-class Thumbnail:
-    """
-    A reduced copy of a picture.
-
-    :ivar content_type: ``image/jpeg`` or ``image/webp``.
-    :ivar width: the width in pixels. A small picture is not enlarged.
-    """
-
-    data: bytes = field(repr=False)
-    content_type: str
-    width: int
-    height: int
 
 
 class ThumbnailMethods(BaseClient):

@@ -1,5 +1,7 @@
 """Signs tokens, with which a browser or a worker uses files without an API key."""
 
+__lazy_modules__ = ["callfs.client.values.tokens", "hmac"]
+
 import hmac
 import json
 import math
@@ -8,13 +10,13 @@ import re
 import time
 from base64 import urlsafe_b64encode
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
 from datetime import UTC, datetime
 
 from callfs.client.arguments import ServerPath, path_text, time_text
 from callfs.client.base import BaseClient, path_target
 from callfs.client.errors import InvalidPath
 from callfs.client.names import check_name
+from callfs.client.values.tokens import Token
 
 _STORED_KEY = re.compile(r"cfs_(?P<id>\w+)_[0-9a-f]{40}")
 _OPERATIONS = ("read", "list", "create", "replace", "thumbnail", "delete")
@@ -24,21 +26,6 @@ _MAX_LENGTH = 4096
 _MAX_FILENAME_LENGTH = 255
 _TYPE_NAME = r"[a-z0-9][a-z0-9!#$&^_.+-]*"
 _MEDIA_TYPE = rf"\*/\*|{_TYPE_NAME}/(\*|{_TYPE_NAME})"
-
-
-@dataclass(frozen=True, slots=True)
-class Token:
-    """
-    A signed token.
-
-    :ivar token: the JWT, for ``Authorization: Bearer``.
-    :ivar expires_at: the expiry time, in UTC.
-    :ivar url: the URL of the token's path. It contains the token, so it needs no header.
-    """
-
-    token: str = field(repr=False)
-    expires_at: datetime
-    url: str = field(repr=False)
 
 
 class TokenMethods(BaseClient):

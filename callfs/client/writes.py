@@ -1,5 +1,7 @@
 """The client's methods that upload content."""
 
+__lazy_modules__ = ["callfs.client.values.uploads"]
+
 import os
 import re
 import stat
@@ -46,11 +48,10 @@ from callfs.client.values import (
     STORED_HEADERS,
     TAGS_HEADER,
     Stored,
-    UnfinishedUpload,
     from_microseconds,
     header_text,
-    parse_upload,
 )
+from callfs.client.values.uploads import UnfinishedUpload, parse_upload
 
 _METADATA_KEY = re.compile(r"[A-Za-z0-9_.-]+")
 _SET_MTIME = "X-CallFS-Set-MTime"

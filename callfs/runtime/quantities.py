@@ -1,20 +1,22 @@
 """Parses and formats durations, sizes and counts, for the configuration, the command line and messages."""
 
+__lazy_modules__ = ["decimal"]
+
 import re
 from decimal import Decimal
 
 _UNITS = {1024: ("KiB", "MiB", "GiB", "TiB"), 1000: ("KB", "MB", "GB", "TB")}
-_DURATION_UNITS = {
-    "ms": Decimal("0.001"),
-    "s": Decimal(1),
-    "m": Decimal(60),
-    "h": Decimal(3600),
-    "d": Decimal(86400),
-    "w": Decimal(7 * 86400),
-    "y": Decimal(365 * 86400),
+_UNIT_MILLISECONDS = {
+    "ms": 1,
+    "s": 1000,
+    "m": 60_000,
+    "h": 3_600_000,
+    "d": 86_400_000,
+    "w": 7 * 86_400_000,
+    "y": 365 * 86_400_000,
 }
 _NUMBER = r"[0-9]{1,20}(?:\.[0-9]{1,9})?"
-_DURATION_PART = re.compile(rf"({_NUMBER}) ?({'|'.join(_DURATION_UNITS)})")
+_DURATION_PART = re.compile(rf"({_NUMBER}) ?({'|'.join(_UNIT_MILLISECONDS)})")
 _SIZE = re.compile(rf"({_NUMBER}) ?([a-zA-Z]*)")
 _SIZE_UNITS = {
     letter + suffix: base**power
@@ -44,9 +46,9 @@ def seconds_from_text(text: str) -> float | None:
         return float(text)
     total, position = Decimal(0), 0
     while match := _DURATION_PART.match(text, position):
-        total += Decimal(match[1]) * _DURATION_UNITS[match[2]]
+        total += Decimal(match[1]) * _UNIT_MILLISECONDS[match[2]]
         position = match.end()
-    return float(total) if text and position == len(text) else None
+    return float(total / 1000) if text and position == len(text) else None
 
 
 def bytes_from_text(text: str) -> int | None:
@@ -112,7 +114,7 @@ def text_from_seconds(seconds: float) -> str:
     if milliseconds == 0 or abs(milliseconds / 1000 - seconds) > 1e-9:
         return f"{seconds:.9f}".rstrip("0").rstrip(".") + "s"
     for unit in ("h", "m", "s"):
-        whole, rest = divmod(milliseconds, int(_DURATION_UNITS[unit] * 1000))
+        whole, rest = divmod(milliseconds, _UNIT_MILLISECONDS[unit])
         if rest == 0:
             return f"{whole}{unit}"
     return f"{milliseconds}ms"

@@ -1,5 +1,7 @@
 """A directory tree on a server."""
 
+__lazy_modules__ = ["callfs.client.values.history"]
+
 import hashlib
 import posixpath
 from collections.abc import Collection, Iterable, Sequence
@@ -18,13 +20,13 @@ from callfs.client import (
     NotADirectory,
     PermissionDenied,
     PreconditionFailed,
-    Retention,
 )
 from callfs.client.base import PAGE_ENTRIES
 from callfs.client.files import MAX_DEPTH
 from callfs.client.parallel import run_all
 from callfs.client.readers import directory_of
 from callfs.client.values import from_microseconds, to_microseconds
+from callfs.client.values.history import Retention
 
 _ENTRIES_PER_LEVEL = 32
 

@@ -5,17 +5,19 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Literal, Self
 
-from callfs.client.accounts import Account, Key, Me, NewUser
 from callfs.client.aio.locks import AsyncLock
 from callfs.client.aio.streams import AsyncContent, AsyncDownload, AsyncWatch
 from callfs.client.arguments import ServerPath
 from callfs.client.bodies import Progress
-from callfs.client.changes import ChangePage
-from callfs.client.erase import Erased
 from callfs.client.errors import CallFSError
 from callfs.client.files import FileMethods
-from callfs.client.grants import Access, SharedDirectory
-from callfs.client.history import (
+from callfs.client.moves import Moved
+from callfs.client.values import Entry, Stored
+from callfs.client.values.accounts import Account, Key, Me, NewUser, User
+from callfs.client.values.changes import ChangePage
+from callfs.client.values.erase import Erased
+from callfs.client.values.grants import Access, SharedDirectory
+from callfs.client.values.history import (
     DeviceActivity,
     HistoryItem,
     Loss,
@@ -26,15 +28,15 @@ from callfs.client.history import (
     RollbackStep,
     WayIn,
 )
-from callfs.client.moves import Moved
-from callfs.client.policies import Policy, PolicyPreview, PolicyValue, RecallBatch
-from callfs.client.sign_in import Invitation, Login, Session
-from callfs.client.sync_state import SyncState
-from callfs.client.thumbnails import Thumbnail
-from callfs.client.tokens import Token
-from callfs.client.usage import Usage, UsageByUser
-from callfs.client.values import Entry, Link, OwnLink, Stored, UnfinishedUpload, User
-from callfs.client.webhooks import SkippedMessage, Webhook, WebhookTest
+from callfs.client.values.links import Link, OwnLink
+from callfs.client.values.policies import Policy, PolicyPreview, PolicyValue, RecallBatch
+from callfs.client.values.sign_in import Invitation, Login, Session
+from callfs.client.values.sync_state import SyncState
+from callfs.client.values.thumbnails import Thumbnail
+from callfs.client.values.tokens import Token
+from callfs.client.values.uploads import UnfinishedUpload
+from callfs.client.values.usage import Usage, UsageByUser
+from callfs.client.values.webhooks import SkippedMessage, Webhook, WebhookTest
 
 class AsyncMethods:
     async def access(

@@ -11,8 +11,9 @@ from typing import Any, Protocol, Self
 from callfs.client import calls
 from callfs.client.aio.threads import Pool, Threads, in_task
 from callfs.client.bodies import CHUNK_BYTES, Content
-from callfs.client.changes import Change, Watch
+from callfs.client.changes import Watch
 from callfs.client.downloads import Download
+from callfs.client.values.changes import Change
 
 
 class AsyncReader(Protocol):

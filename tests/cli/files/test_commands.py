@@ -335,6 +335,21 @@ def test_commands_start_fast() -> None:
     } | {"callfs.runtime.file_status", "callfs.runtime.portable", "callfs.runtime.tls_client"}
 
 
+def test_ls_loads_only_what_it_uses(daemon: Daemon) -> None:
+    """A dataclass or a default argument can resolve a lazy import by accident."""
+    variables = {"CALLFS_CLIENT_URL": daemon.origin, "CALLFS_CLIENT_KEY": daemon.keys["alice"]}
+    if daemon.secure:
+        variables["CALLFS_CLIENT_CA_FILE"] = str(daemon.cert_path)
+    code = "import sys; from callfs.cli import main; main(['ls'], standalone_mode=False); print(*sys.modules)"
+    ran = subprocess.run(
+        [sys.executable, "-I", "-c", code], env=variables, capture_output=True, text=True, check=True, timeout=60
+    )
+    loaded = set(ran.stdout.splitlines()[-1].split())
+    assert not loaded & {"asyncio", "concurrent.futures", "decimal", "difflib", "hashlib", "logging", "random"}
+    assert ("ssl" in loaded) == daemon.secure
+    assert not [name for name in loaded if name.startswith("callfs.client.values.")]
+
+
 def test_help_is_whole() -> None:
     """Every command says what its exit status means."""
     for command in COMMANDS:
