@@ -53,13 +53,13 @@ class Server:
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return connection
 
-    def head(self, method: str, target: str, extra_headers: str = "") -> bytes:
+    def head(self, method: str, target: str, extra_headers: str = "", host: str = "x") -> bytes:
         """
         Return the request line and headers of a request.
 
         :param extra_headers: additional header lines, each terminated by CRLF.
         """
-        return f"{method} {target} HTTP/1.1\r\nHost: x\r\n{self._headers}{extra_headers}\r\n".encode()
+        return f"{method} {target} HTTP/1.1\r\nHost: {host}\r\n{self._headers}{extra_headers}\r\n".encode()
 
 
 @contextlib.contextmanager
