@@ -1,6 +1,6 @@
 """A directory tree on a server."""
 
-__lazy_modules__ = ["callfs.client.values.history"]
+__lazy_modules__ = ["callfs.client.values.history", "hashlib"]
 
 import hashlib
 import posixpath
