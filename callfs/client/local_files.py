@@ -112,6 +112,8 @@ def save(target: Target, opener: Opener, progress: Progress | None = None) -> En
             return download.entry
         mode = _mode(existing, download.entry.is_private if target.private is None else target.private)
         with _open_partial(target, download.entry, mode) as (path, descriptor):
+            if download.entry.sha256 is None:
+                os.ftruncate(descriptor, 0)  # only the digest could reveal damage in the partial file
             if size := local_os.fstat(descriptor).st_size:
                 # The first request was needed to learn that the partial file belongs to the same content.
                 download.close()

@@ -5,7 +5,7 @@ import zlib
 
 import pytest
 
-from callfs.client import Client
+from callfs.client import Client, local_files
 from tests.acceptance.importing.conftest import importing
 from tests.acceptance.s3_api.test_multipart import Upload
 from tests.acceptance.s3_api.test_multipart import cluster as cluster
@@ -14,6 +14,7 @@ from tests.acceptance.test_cluster_recovery import succeeds
 from tests.support.daemon import callfs
 from tests.support.damage import flip
 from tests.support.encryption import enable, encryption
+from tests.support.following import log_in
 from tests.support.s3_api import new_bucket, s3_client
 from tests.support.waiting import eventually
 
@@ -117,6 +118,43 @@ def test_a_sync_copies_only_what_differs(paused, tmp_path):
     resume(paused)
     check_file(paused, same, CONTENT)
     assert sync() == synced
+
+
+@pytest.mark.slow
+def test_a_sync_between_servers_copies_once(paused, daemon, bucket, tmp_path):
+    source = new_bucket(s3_client(paused))
+    path, variables = upload(paused, source), dict.fromkeys(("XDG_CONFIG_HOME", "XDG_STATE_HOME"), str(tmp_path))
+
+    def sync():
+        log_in(variables, a=(paused.origin, paused.keys["alice"]), b=(daemon.origin, daemon.keys["alice"]))
+        result = callfs("sync", f"a:/{source}", f"b:/{bucket}", environment=variables)
+        assert result.returncode == 0, result.stderr
+        return head(daemon, f"/{bucket}/key")["ETag"]
+
+    etag = sync()
+    check_file(daemon, f"/{bucket}/key", CONTENT)
+    assert sync() == etag
+    resume(paused)
+    check_file(paused, path, CONTENT)
+    assert sync() == etag
+
+
+@pytest.mark.slow
+def test_a_partial_download_that_cannot_be_verified_is_not_used(paused, tmp_path, monkeypatch):
+    monkeypatch.setattr(local_files, "MIN_RESUMABLE_BYTES", 1)
+    path = upload(paused, new_bucket(s3_client(paused)))
+    (local := tmp_path / "local").mkdir()
+
+    def give_up(_count):
+        raise KeyboardInterrupt
+
+    with Client(paused.origin, paused.keys["alice"]) as client:
+        with pytest.raises(KeyboardInterrupt):
+            client.download(path, local / "f", progress=give_up)
+        (partial,) = local.iterdir()
+        flip(partial, 0)
+        client.download(path, local / "f")
+    assert (local / "f").read_bytes() == CONTENT
 
 
 @pytest.mark.slow
