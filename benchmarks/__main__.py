@@ -1,12 +1,14 @@
 """Runs the daemon benchmarks in sequence: ``python -m benchmarks [--quick] [--only NAME] [DIRECTORY]``."""
 
 import argparse
+import compileall
 import shutil
 import sys
 import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
+import callfs
 from benchmarks import (
     bundle,
     changes,
@@ -222,6 +224,8 @@ def main(arguments: Sequence[str]) -> None:
         sftp_servers.require_openssh()
     if any(name.startswith("scale-out-") for name in options.only):
         stateless_cluster.require_minio()
+    # An installed package is compiled, as is the last release. Otherwise workers could take seconds to start.
+    compileall.compile_dir(Path(callfs.__file__).parent, quiet=1)
     scale = QUICK if options.quick else FULL
     figures: list[Figure] = []
     with tempfile.TemporaryDirectory(prefix="callfs-benchmark-", dir=options.directory) as name:
