@@ -1,4 +1,4 @@
-"""Returns freed memory to the system."""
+"""Decides when freed memory returns to the system."""
 
 import ctypes
 
@@ -8,6 +8,19 @@ from callfs.runtime.threads import JobRunner
 
 TRIM_AFTER_BYTES = 12 << 20
 TRIM_DELAY_SECONDS = 2.0
+
+_REUSED_BYTES = 8 << 20
+
+
+def reuse_transfer_buffers() -> None:
+    """
+    Keep glibc from returning the buffers of a running transfer to the system, only to fault them in again.
+
+    It keeps free memory of twice the largest block that was ever freed (``M_MMAP_THRESHOLD`` in mallopt(3)). That
+    is too little in a new process, where uploads then cause up to 200 page faults per MiB. Unlike a call to
+    ``mallopt``, freeing a block leaves the limit free to grow. The block's pages are never touched.
+    """
+    bytes(_REUSED_BYTES)
 
 
 class HeapTrimmer:

@@ -315,6 +315,22 @@ def test_both_paths_agree(request, kind):
     assert {status for status, _, _ in answers} >= {200, 206, 304, 400, 401, 403, 404}
 
 
+def test_the_get_after_a_large_download_skips_the_short_path(node):
+    large, small = (node.with_key("alice", path) for path in ("/pub/large.bin", "/pub/inline.txt"))
+
+    def count_short_reads(*requests):
+        before = node.counters()[SHORT_READS,]
+        with http.Wire(node.daemon.address) as wire:
+            for request in requests:
+                wire.send_request("GET", request.target, request.headers)
+                assert wire.read_answer().status == 200
+        return node.counters()[SHORT_READS,] - before
+
+    eventually(lambda: node.is_short(small), what="a read on the short path")
+    assert count_short_reads(large, small) == 0
+    eventually(lambda: count_short_reads(large, small, small) == 1, what="the return to the short path")
+
+
 def test_a_batch_gives_each_request_its_own_answer(node):
     """The requests of a stopped process arrive together, and those for one directory share a query."""
     paths = [*FILES, "/pub/missing", "/missing/a", "/pub/closed", "/pub/inline.txt/below"]

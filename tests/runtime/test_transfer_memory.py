@@ -2,6 +2,8 @@
 
 import runpy
 import socket
+import subprocess
+import sys
 from contextlib import ExitStack
 from functools import partial
 
@@ -46,6 +48,21 @@ def test_limits_of_cgroups(tmp_path, groups, files, limit):
     kind = "cgroup2 cgroup rw" if groups.startswith("0") else "cgroup cgroup rw,memory"
     (tmp_path / "mountinfo").write_text(f"33 32 0:30 / {tmp_path / 'groups'} rw - {kind}\n")
     assert usable_memory(tmp_path) == (limit or machine)
+
+
+def test_a_new_process_reuses_the_pages_of_its_buffers():
+    program = """if True:
+        from resource import RUSAGE_SELF, getrusage
+        from callfs.runtime.heap import reuse_transfer_buffers
+
+        reuse_transfer_buffers()
+        before = getrusage(RUSAGE_SELF).ru_minflt
+        for _ in range(20):
+            [b"x" * (1 << 20) for _ in range(10)]
+        print(getrusage(RUSAGE_SELF).ru_minflt - before)
+    """
+    faults = int(subprocess.run([sys.executable, "-c", program], check=True, capture_output=True).stdout)
+    assert faults < 2 * 10 * MIB // 4096
 
 
 def test_heap_is_trimmed_once_after_a_burst():

@@ -14,7 +14,7 @@ from callfs.daemon.process import node_budget
 from callfs.daemon.process_model import ProcessModel
 from callfs.runtime.failpoints import Failpoint
 from callfs.runtime.fair_queue import Queues
-from callfs.runtime.heap import HeapTrimmer
+from callfs.runtime.heap import HeapTrimmer, reuse_transfer_buffers
 from callfs.runtime.threads import ResilientThreadPool, ThreadRunner
 from callfs.runtime.transfer_memory import TransferMemory
 from callfs.telemetry.metrics import Metrics
@@ -109,6 +109,7 @@ def build_runtime(
         cluster=ResilientThreadPool(_CLUSTER_THREADS, "callfs-cluster"),
     )
     budget = node_budget(config)
+    reuse_transfer_buffers()
     heap = HeapTrimmer(reactor, ThreadRunner(reactor, pools.disk))
     queues = Queues(reactor, config.limits.queue_timeout)
     memory = TransferMemory(queues, budget.transfer_bytes, heap.note_freed, budget.suspended_downloads)

@@ -1,5 +1,6 @@
 """One SHA-256 of an upload serves its signature, its checksum header and its stored digest."""
 
+import hashlib
 import sys
 
 import pytest
@@ -38,3 +39,19 @@ def test_a_wrong_checksum_stores_nothing(s3, raw, bucket):
     assert error_of(raw("PUT", f"/{bucket}/directory/", b"", wrong)) == (400, "BadDigest")
     assert not s3.list_parts(Bucket=bucket, Key="key", UploadId=upload_id).get("Parts")
     assert s3.list_objects_v2(Bucket=bucket)["KeyCount"] == 0
+
+
+@pytest.mark.parametrize("mib", [1, 5, 17])
+def test_a_wrong_digest_replaces_nothing(s3, raw, bucket, mib):
+    """The sizes are those of one job, of a regular part, and of an object whose MD5 has its own jobs."""
+    data = content(mib << 20)
+    upload_id = s3.create_multipart_upload(Bucket=bucket, Key="parts")["UploadId"]
+    for target in (f"/{bucket}/key", f"/{bucket}/parts?partNumber=1&uploadId={upload_id}"):
+        etag = raw("PUT", target, data, {"Content-MD5": checksum("md5", data), **UNSIGNED})["ETag"]
+        assert etag == f'"{hashlib.md5(data).hexdigest()}"'
+        for name, algorithm in (("Content-MD5", "md5"), ("x-amz-checksum-crc32", "crc32")):
+            answer = raw("PUT", target, data[::-1], {name: checksum(algorithm, data), **UNSIGNED})
+            assert error_of(answer) == (400, "BadDigest")
+    parts = {"Parts": [{"PartNumber": 1, "ETag": etag}]}
+    s3.complete_multipart_upload(Bucket=bucket, Key="parts", UploadId=upload_id, MultipartUpload=parts)
+    assert raw("GET", f"/{bucket}/key").body == raw("GET", f"/{bucket}/parts").body == data

@@ -39,6 +39,7 @@ from callfs.runtime.tcp import (
     set_survives_reset,
     underlying_transport,
 )
+from callfs.runtime.transfer_memory import SMALL_BYTES
 from callfs.web.server.http.access_log import report_rejection
 from callfs.web.server.http.context import Context
 from callfs.web.server.http.exchange import REQUEST_ID_BYTES, Exchange
@@ -270,6 +271,8 @@ class Channel(ResponseWriter):
     def _begin_exchange(self, head: HTTP1Head, rest: bytes) -> None:
         self._read_timer.stop()
         self._head = head
+        # A client that has fetched a large file tends to fetch another, which the short path would find in vain.
+        may_be_short = self.bytes_sent <= SMALL_BYTES or head.method == "HEAD"
         self.reset_response(head.http_1_1)
         if self._held and not _is_streamed_upload(head):
             self._held.send_all()
@@ -300,7 +303,7 @@ class Channel(ResponseWriter):
             if self._read_closed and not body.complete:
                 exchange.body_truncated()
         if body.complete and self._has_socket:
-            if not exchange.offer_to_short_path(None if rest else id(self)):
+            if not (may_be_short and exchange.offer_to_short_path(None if rest else id(self))):
                 self._context.batcher.start(exchange.start)
         elif self._has_socket and self._is_small_body_coming(head):
             self._delayed_start = self._context.clock.callLater(BODY_GRACE_SECONDS, exchange.start)
@@ -348,7 +351,10 @@ class Channel(ResponseWriter):
         body.received(content, complete)
 
     def _adapt_read_size(self) -> None:
-        underlying_transport(self.transport).bufferSize = min(_BODY_READ_BYTES, self._context.memory.read_bytes)
+        memory = self._context.memory
+        # While uploads are few, one read may fill the queue. OpenSSL would keep a buffer of that size for good.
+        wanted = _BODY_READ_BYTES if self.secure else max(_BODY_READ_BYTES, memory.queue_bytes)
+        underlying_transport(self.transport).bufferSize = min(wanted, memory.read_bytes)
 
     def _update_reading(self) -> None:
         if self._state is _HEAD:

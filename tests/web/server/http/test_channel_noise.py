@@ -23,7 +23,7 @@ from callfs.web.server.http.context import Context, SiteSettings
 from callfs.web.server.http.front_end import FrontEnds
 from tests.support.examples import examples
 from tests.support.memory import transfer_memory
-from tests.support.site import Counted, Routes, authenticate
+from tests.support.site import KEY, Counted, Routes, authenticate
 from tests.web.server.http.test_parser_against_h11 import mutated, mutations, requests
 
 pytestmark = pytest.mark.slow
@@ -78,6 +78,7 @@ class Connection:
             ready=True,
             memory=transfer_memory(),
         )
+        self.memory = context.memory
         self.channel = Channel(context, self._ended)
         self.transport = Transport()
         self.transport.protocol = self.channel
@@ -270,3 +271,16 @@ def test_what_follows_a_malformed_body() -> None:
     assert response.status_code == 400
     assert (b"connection", b"close") in list(response.headers)
     assert connection.told == []
+
+
+@pytest.mark.parametrize(
+    ("other_uploads", "is_secure", "read_kib"),
+    [(0, False, 1024), (15, False, 512), (99, False, 256), (0, True, 256)],
+)
+def test_only_few_plain_uploads_get_large_reads(other_uploads: int, is_secure: bool, read_kib: int) -> None:
+    connection = Connection()
+    connection.channel.secure = is_secure
+    connection.memory.count_streams(other_uploads)
+    head = b"PUT /v1/files/f HTTP/1.1\r\nHost: x\r\nAuthorization: %b\r\nContent-Length: 1000000\r\n\r\n"
+    connection.transport.feed([head % KEY["Authorization"].encode(), b"the start of the body"])
+    assert connection.transport.bufferSize == read_kib * 1024
