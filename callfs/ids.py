@@ -16,9 +16,9 @@ _DIGIT_OF_BYTE = _CROCKFORD.encode() * 8
 """A translation table that maps the low five bits of a byte to a base 32 digit."""
 _RANDOM_DIGITS = 16
 _RANDOM_BYTES = 10
-_BLOB_ID_LENGTH = 26
+BLOB_ID_LENGTH = 26
 _UPLOAD_PREFIX_LENGTH = 18
-_BLOB_ID = re.compile(rf"[{_CROCKFORD}]{{{_BLOB_ID_LENGTH}}}")
+_BLOB_ID = re.compile(rf"[{_CROCKFORD}]{{{BLOB_ID_LENGTH}}}")
 _SLOT_FLAG = 16
 """The bit of a blob ID's second digit that marks a :class:`Slot`. In a time, it would mean the year 2527."""
 _SLOT_UNIT_BYTES = 256 * 1024

@@ -252,7 +252,7 @@ class BlobTree:
     def _needs_conversion(self, blob_id: str, source: Path | str) -> bool:
         """Return whether a file cannot be used as it is, because it is shared or a message is bound to its name."""
         name, other = self.name_of(blob_id), name_in(source)
-        return bool(slot_of(other)) or (name != other and bool(key_of(name) or key_of(other)))
+        return _may_be_shared(source) or (name != other and bool(key_of(name) or key_of(other)))
 
     def _convert(self, source: Path, target: Path) -> None:
         """Copy the plaintext, the label and the time of a blob to a file of its own, whose key may differ."""
@@ -321,6 +321,14 @@ def _sha256(path: Path | str, keys: Keyring, like: bytes = b"", chunks: ChunkHas
         return hash_blob_file(path, keys, like, chunks) if stat.S_ISREG(os.lstat(path).st_mode) else None
     except OSError:
         return None
+
+
+def _may_be_shared(path: Path | str) -> bool:
+    """Return whether a part's file has other parts, or could get them, as that of a lone first part can."""
+    slot = slot_of(name_in(path))
+    with suppress(OSError):
+        return slot is not None and (not slot.number or os.lstat(path).st_size != slot.size)
+    return True
 
 
 def _chunks(path: Path | str, keys: Keyring) -> Iterator[bytes]:

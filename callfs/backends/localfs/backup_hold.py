@@ -31,13 +31,18 @@ def hold_for_backup(root: str, path: str) -> bool:
     """
     directory = f"{root}/{_HOLD_DIRECTORY}"
     try:
-        os.rename(path, f"{directory}/{os.path.basename(path)}")
+        os.rename(path, held_path(root, os.path.basename(path)))
     except OSError:
         # Usually the hold directory does not exist. A full disk must not prevent the deletion either.
         return False
     if not _is_locked(directory):
         _remove(directory)
     return True
+
+
+def held_path(root: str, blob_id: str) -> str:
+    """Return the path of a blob that is retained."""
+    return f"{root}/{_HOLD_DIRECTORY}/{blob_id}"
 
 
 def is_holding(root: str) -> bool:

@@ -28,6 +28,7 @@ class Join:
 
     def __init__(self, disk: Disk, jobs: ThreadRunner, blob_id: str, joining: Joining) -> None:
         self._layout = disk.layout
+        self._allocator = disk.allocator
         self._jobs = jobs
         self._joining = joining
         self._digest = b""
@@ -39,8 +40,7 @@ class Join:
         try:
             if (remaining := await staged.run_job(self._start)) is None:
                 return None
-            if not self.file.is_created:
-                await staged.prepare()
+            await staged.prepare()
             for part, checksums in remaining:
                 if not await self._append(staged, part, checksums):
                     return None
@@ -56,7 +56,7 @@ class Join:
             if (checksums := parse_sidecar(read_sidecar(self._layout, part.id), part.size, part.sha256)) is None:
                 return None
             parts.append((part, checksums))
-        if (taken := slots.take_file(self._layout, self._joining.parts, self.file.path)) is None:
+        if (taken := slots.take_file(self._layout, self._allocator, self._joining.parts, self.file.path)) is None:
             return parts
         fd, count = taken
         for _, checksums in parts[:count]:

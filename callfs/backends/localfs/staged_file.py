@@ -131,7 +131,8 @@ class StagedFile:
             self._disk.layout.create()
             self._declared_size = self.space.reserve_declared(self._declared_size, reservation)
             self.add_reservation(self._declared_size)
-        self.create()
+        if not self.is_created:
+            self.create()
 
     def create(self) -> None:
         """
@@ -155,7 +156,7 @@ class StagedFile:
         disk, slot = self._disk, self._slot
         # Taking a slot allocates it, which a size that is only reserved in steps must not do.
         may_share = slot is not None and slot.size == self._declared_size
-        if slot and may_share and (shared := take_slot(disk.layout, disk.allocator, slot, self.path)):
+        if slot and may_share and (shared := take_slot(disk.layout, disk.allocator, self._blob_id, slot)):
             self._shared, self._fd, self._start = shared, shared.fd, slot.offset
             os.lseek(shared.fd, slot.offset, os.SEEK_SET)
             return shared.is_allocated
@@ -165,7 +166,7 @@ class StagedFile:
 
     def resume(self, fd: int, size: int) -> None:
         """Take over a file that has the staged name, and whose first ``size`` bytes are the durable start."""
-        self._fd, self._declared_size = fd, 0
+        self._fd, self._declared_size = fd, self._declared_size - size
         self._size = self._allowed_bytes = self._inherited_bytes = self._writeback_offset = size
         os.ftruncate(fd, size)  # later slots have been freed
         os.lseek(fd, size, os.SEEK_SET)
@@ -216,9 +217,10 @@ class StagedFile:
 
     def truncate(self, size: int) -> None:
         """Undo :meth:`append_range`. This frees preallocated space too, so the rest must be reserved again."""
-        self._refund(size)
-        self._release(self._reserved_bytes)
-        self._allowed_bytes = size
+        if self._shared is None:  # a slot keeps its space
+            self._refund(size)
+            self._release(self._reserved_bytes)
+            self._allowed_bytes = size
         if self._fd is not None:
             if self._shared is None:
                 os.ftruncate(self._fd, size)
@@ -307,8 +309,8 @@ class StagedFile:
 
         :raises OSError: the file cannot be unlinked. The next startup removes it.
         """
-        self._refund(self._inherited_bytes)
-        self._inherited_bytes = 0
+        inherited_bytes, self._inherited_bytes = self._inherited_bytes, 0
+        self._refund(inherited_bytes)
         self._release(self._reserved_bytes)
         if self._fd is None:
             return
@@ -317,11 +319,14 @@ class StagedFile:
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(self.path)
             if self._shared is not None and self._slot is not None:
-                self._shared.free(self._slot, self._disk.allocator)
+                self._shared.free_slot(self._blob_id, self._slot)
+            elif inherited_bytes:
+                os.ftruncate(fd, inherited_bytes)  # the parts keep the file
         finally:
-            if self._shared is not None:
-                self._shared.close_if_unused()
-            os.close(fd)
+            if self._shared is None:
+                os.close(fd)
+            else:
+                self._shared.close()
 
     def _write(self, chunks: Sequence[bytes], length: int) -> None:
         """Append all chunks to the file, continuing after short writes."""

@@ -9,6 +9,7 @@ from itertools import filterfalse, islice
 from pathlib import Path
 
 from callfs.backends.localfs.identity import Identity, format_identity
+from callfs.ids import slot_of
 from callfs.metadata.storage.stored import damaged_ids
 from callfs.model import BlobRef
 from callfs.offline.backup.downloads import Download, is_in_any
@@ -62,7 +63,9 @@ class BackupBuilder(UnfinishedBackup):
         previous = self._earlier[:1]
         for blob_id in live.ids():
             name = self._prefetched.name_of(blob_id)
-            trees = (*(tree for tree in previous if tree.name_of(blob_id) == name), live)
+            trees = [tree for tree in previous if tree.name_of(blob_id) == name]
+            if not slot_of(blob_id):  # a part must be copied, and its upload is likely to end first
+                trees.append(live)
             self._prefetched.add_unverified(blob_id, [tree.location(blob_id) for tree in trees])
 
     def retain(self, held: Path) -> None:

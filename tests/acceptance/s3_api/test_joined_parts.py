@@ -69,7 +69,9 @@ def check_counts(nodes, upload, copies):
         assert expected <= count < expected + 2 * len(PARTS[-1]) + BOOKKEEPING_BYTES
     assert upload.read()["Body"].read() == WHOLE
     eventually(lambda: sum(len(node.blobs()) for node in nodes) == copies, what="the deletion of the parts")
-    assert [name for node in nodes for name in (node.root / "staging").glob("*")] == []
+    eventually(
+        lambda: not any(os.listdir(node.root / "staging") for node in nodes if node.blobs()), what="no names"
+    )
 
 
 @pytest.mark.parametrize("is_signed", [True, False])

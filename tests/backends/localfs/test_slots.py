@@ -26,6 +26,7 @@ from tests.support.damage import blob_path, flip
 SIZE = 5 * MIB
 DATA = [content(SIZE, seed) for seed in range(3)]
 LAST = content(300_001, 9)
+END_OF_TIME = 1 << 62
 NONCE = bytes(range(NONCE_BYTES))
 
 
@@ -88,11 +89,12 @@ class TestSlots(TestCase):
             assert await get(self.backend, part.id) == data
             assert (await self.backend.stat(part.id)).size == SIZE
         blob_id, read = await self.join([*parts, await self.put(3, LAST)], b"".join(DATA) + LAST)
-        assert (read, self.status(blob_id).st_ino, self.staging()) == (len(LAST), self.status(parts[0]).st_ino, [])
+        assert (read, self.status(blob_id).st_ino) == (len(LAST), self.status(parts[0]).st_ino)
         for part, data in zip(parts, DATA, strict=True):
             assert await get(self.backend, part.id) == data
             await self.backend.delete(part.id)
-        assert await get(self.backend, blob_id) == b"".join(DATA) + LAST
+            await self.backend.remove_stale_staged(END_OF_TIME)
+        assert (await get(self.backend, blob_id), self.staging()) == (b"".join(DATA) + LAST, [])
 
     async def test_a_tail(self):
         assert (await self.join(await self.put_all(), b"".join(DATA) + b"tail", b"tail"))[1] == 0
@@ -172,6 +174,7 @@ class TestSlots(TestCase):
             assert backup.add_verified(parts[1], [held / parts[1].id])
             backup.add_unverified(parts[0].id, [held / parts[0].id])
         assert [backup.path(part.id).read_bytes() for part in parts[:2]] == DATA[:2]
+        assert BlobTree(new_folder(self)).link(parts[1].id, backup.path(parts[1].id))
 
     async def test_a_file_without_parts_is_swept(self):
         part = await self.put(1)
@@ -188,8 +191,48 @@ class TestSlots(TestCase):
         self.backend = make_local(self, self.root)
         await self.put(1, DATA[0])
         await self.join(parts, b"".join(DATA))
-        await self.backend.remove_stale_staged(0)
-        assert len(self.staging()) == 2
+        await self.backend.remove_stale_staged(END_OF_TIME)
+        assert [await get(self.backend, part.id) for part in parts] == DATA
+
+    async def check_freed_by_the_sweep(self, first):
+        assert self.status(first).st_blocks * 512 >= 3 * SIZE
+        await self.backend.remove_stale_staged(END_OF_TIME)
+        assert self.status(first).st_blocks * 512 < SIZE + MIB
+        assert await get(self.backend, first.id) == DATA[0]
+        await self.backend.delete(first.id)
+        assert self.staging() == []
+
+    async def test_parts_that_are_deleted_after_a_restart(self):
+        first, *others = await self.put_all()
+        self.backend = make_local(self, self.root)
+        for part in others:
+            await self.backend.delete(part.id)
+        await self.check_freed_by_the_sweep(first)
+
+    async def test_parts_that_are_deleted_during_a_backup(self):
+        first, *others = await self.put_all()
+        with hold_deleted_blobs(self.root):
+            for part in others:
+                await self.backend.delete(part.id)
+            await self.backend.remove_stale_staged(END_OF_TIME)
+        await self.check_freed_by_the_sweep(first)
+
+    async def test_parts_that_are_deleted_after_their_blob(self):
+        first, *others = parts = await self.put_all()
+        blob_id, _ = await self.join(parts, b"".join(DATA))
+        reader = await self.backend.open(blob_id)
+        self.addCleanup(reader.close)
+        for each in (blob_id, *(part.id for part in others)):
+            await self.backend.delete(each)
+        await self.backend.remove_stale_staged(self.status(first).st_mtime_ns // 1000)
+        assert await reader.read(0, 3 * SIZE) == b"".join(DATA)
+        await self.check_freed_by_the_sweep(first)
+
+    async def test_a_failed_join_gives_back_what_it_has_appended(self):
+        parts = [await self.put(0), await self.put(1, DATA[1] + b"odd"), last := await self.put(2, LAST)]
+        flip(blob_path(self.root, last.id), 5)
+        assert await self.backend.join_parts(new_id(), Joining(parts, b"", NONCE)) is None
+        assert self.status(parts[0]).st_size == SIZE
 
     async def test_a_part_cannot_leave_its_slot(self):
         second = await self.put(1)
