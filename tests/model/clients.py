@@ -4,7 +4,6 @@ The requests of a history, and the ledger of acknowledged content.
 One request at a time changes the namespace, concurrently with the background jobs, drains, backups and readers.
 """
 
-import hashlib
 import os
 import shutil
 import time
@@ -36,7 +35,7 @@ from callfs.offline.generation import CLUSTER, MANIFEST, Periods, generations, n
 from callfs.storage.cluster_state import CACHE_SECONDS, HEARTBEAT_SECONDS
 from callfs.tokens import TokenLimits
 from tests.model.cluster import PROFILES, THRESHOLD, Process
-from tests.model.oracle import UNREADABLE, holder_of, is_coded, pieces_of
+from tests.model.oracle import UNREADABLE, has_digest, holder_of, is_coded, pieces_of
 from tests.model.properties import describe, digests_of, goal_of
 from tests.model.scheduler import State
 from tests.support import unguarded
@@ -364,7 +363,7 @@ class Clients:
     async def _read(self, node, path):
         opened = await node.server.filesystem.session(ADMIN).open(path)
         data = await read_all(opened)
-        assert hashlib.sha256(data).digest() == opened.inode.blob.sha256, f"a read of {path} returned wrong bytes"
+        assert has_digest(data, opened.inode.blob.sha256), f"a read of {path} returned wrong bytes"
         return data
 
     async def read_in_background(self):

@@ -45,7 +45,7 @@ def intact_data(piece, disks):
     data = disks.get(holder_of(piece), {}).get(piece.id)
     if data is not None and piece.id[0] != "0":
         data = _decrypted(piece.id, data)
-    return data if data is not None and _matches(data, piece.sha256) else None
+    return data if data is not None and has_digest(data, piece.sha256) else None
 
 
 def true_tolerance(blob, disks, zones):
@@ -73,7 +73,7 @@ def best_tolerance(data_shards, parity_shards, zone_count):
 
 def _is_readable(blob, remaining):
     if not is_coded(blob):
-        return any(_matches(data, blob.sha256) for _, data in remaining)
+        return any(has_digest(data, blob.sha256) for _, data in remaining)
     layout = blob.placement
     shards = tuple({piece.index: data for piece, data in remaining}.items())[: layout.data_shards]
     if len(shards) < layout.data_shards:
@@ -87,7 +87,7 @@ def _decodes_to(digest, shards, parity_shards, chunk_size, size):
     for start in range(0, len(shards[0][1]), chunk_size):
         chunks = [data[start : start + chunk_size] for _, data in shards]
         content += b"".join(decoder.decode(chunks, [index for index, _ in shards]))
-    return _matches(content[:size], digest)
+    return has_digest(content[:size], digest)
 
 
 def key_of(blob_id):
@@ -106,7 +106,7 @@ def _decrypted(blob_id, data):
 
 
 @lru_cache(maxsize=1024)
-def _matches(data, digest):
+def has_digest(data, digest):
     """Check data against a SHA-256, or against the nonce, marker and CRC-32 of an unsigned part."""
     if digest[12:28] == CRC_MARKER:
         return zlib.crc32(data).to_bytes(4) == digest[28:]

@@ -27,6 +27,7 @@ from callfs.metadata.commands import (
     UpdateGoal,
 )
 from callfs.metadata.decisions.instances import draining_in
+from callfs.metadata.file_digests import known_sha256
 from callfs.metadata.records import prefix_range
 from callfs.metadata.storage.layout import INDEX_PREFIX, Layout, index_record
 from callfs.metadata.storage.stored import stored_of
@@ -42,6 +43,7 @@ from tests.model.oracle import (
     ALL_ZONES,
     UNREADABLE,
     best_tolerance,
+    has_digest,
     holder_of,
     intact_data,
     is_coded,
@@ -357,11 +359,11 @@ class Properties:
                 assert not holder_of(blob), f"{describe(file.inode)} still needs a disk"
                 read = content.find(file, blob)
                 assert read, f"the backup lacks {describe(file.inode)}"
-                assert hashlib.sha256(b"".join(read())).digest() == blob.sha256, describe(file.inode)
+                assert has_digest(b"".join(read()), blob.sha256), describe(file.inode)
 
     async def digests(self):
         """Return the digest of each file according to the metadata."""
-        return {inode.path: inode.blob.sha256 for inode in await self.files()}
+        return {inode.path: known_sha256(inode) for inode in await self.files()}
 
 
 def digests_of(contents):

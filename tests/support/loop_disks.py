@@ -23,6 +23,8 @@ class LoopDisks:
     :ivar inside: the mount point as the test sees it.
     """
 
+    size = "1G"
+
     def __init__(self, folder, pid):
         self.folder, self.point, self.devices = folder, folder / "disk", {}
         self.point.mkdir()
@@ -38,7 +40,7 @@ class LoopDisks:
 
     def attach(self, name):
         image = self.folder / f"{name}.img"
-        self.devices[name] = self.run(f"truncate -s 1G {image}; losetup --find --show {image}")
+        self.devices[name] = self.run(f"truncate -s {self.size} {image}; losetup --find --show {image}")
         return self.devices[name]
 
     def mount(self, *names, options="rw"):

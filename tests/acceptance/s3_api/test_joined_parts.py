@@ -3,6 +3,7 @@
 import hashlib
 import os
 import re
+import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
@@ -18,7 +19,7 @@ from tests.contract.backends import content
 from tests.support.damage import flip
 from tests.support.loop_disks import loop_disks
 from tests.support.raftcluster import RaftCluster
-from tests.support.s3_api import new_bucket, refused, s3_client, s3_settings
+from tests.support.s3_api import new_bucket, refused, s3_client, s3_endpoint, s3_settings
 from tests.support.waiting import eventually
 
 PARTS = [content(8 * MIB, seed) for seed in range(4)] + [content(MIB + 1, 9)]
@@ -192,9 +193,10 @@ def on_disk(start_s3):
     """Return a function that starts a node on a file system of its own, and returns both."""
     with ExitStack() as stack:
 
-        def start(mkfs):
+        def start(mkfs, size="1G"):
             node = start_s3(start=False)
             disk = stack.enter_context(loop_disks(node.folder))
+            disk.size = size
             disk.create(mkfs, "a")
             stack.callback(node.close)
             node.wrapper = disk.forking_wrapper
@@ -227,6 +229,29 @@ def test_power_cuts_after_the_parts_and_after_the_completion(on_disk, mkfs):
     cut_power(node, disk)
     resumed.s3 = s3_client(node)
     assert resumed.read()["Body"].read() == WHOLE
+
+
+@pytest.mark.root
+@pytest.mark.full
+@pytest.mark.tools
+@pytest.mark.timeout(600)
+def test_4_gib_from_the_aws_cli_survive_a_power_cut(on_disk):
+    node, disk = on_disk("mkfs.ext4", "6G")
+    bucket, source, sent = new_bucket(s3_client(node)), node.folder / "source", hashlib.sha256()
+    with source.open("wb") as file:
+        for seed in range(64):
+            sent.update(data := content(64 * MIB, seed))
+            file.write(data)
+    key = {"AWS_ACCESS_KEY_ID": "alice", "AWS_SECRET_ACCESS_KEY": node.keys["alice"]}
+    command = ["aws", "--endpoint-url", s3_endpoint(node), "s3", "cp", "--quiet", source, f"s3://{bucket}/film"]
+    subprocess.run(command, env=os.environ | key | {"AWS_EC2_METADATA_DISABLED": "true"}, check=True)
+    cut_power(node, disk)
+    source.unlink()
+    stored = s3_client(node).get_object(Bucket=bucket, Key="film")["Body"]
+    received = hashlib.sha256()
+    for chunk in stored.iter_chunks(MIB):
+        received.update(chunk)
+    assert received.digest() == sent.digest()
 
 
 @pytest.mark.root
