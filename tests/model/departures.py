@@ -20,6 +20,7 @@ class Departures:
     async def run(self):
         cluster, random = self._cluster, self._cluster.random
         await self._clients.write("/live/segment", 40)
+        self._properties.lost_response = None  # that write's fault may have come too late for it
         for _ in range(_ROUNDS):
             requests = []
             for _ in range(random.randint(2, 4)):

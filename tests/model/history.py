@@ -118,7 +118,6 @@ class History:
         await UnsignedParts(cluster, self._properties, clients).upload_with_damage()
         if cluster.bucket is not None:
             await TieringSteps(cluster, self._properties, faults, clients, self._settle).enter_and_leave()
-        faults.disarm_failpoints()  # a lost response may still be waiting for a command
         await Departures(cluster, self._properties, clients).run()
         await check_guards(cluster, self._properties, clients)
 

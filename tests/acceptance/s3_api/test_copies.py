@@ -83,8 +83,8 @@ def test_xfs_shares_the_extents_of_parts_but_not_of_copies(tmp_path):
             assert copy(s3, bucket)["Body"].read() == DATA
             assert [shared_bytes(str(path), len(DATA)) for path in blobs_of(DATA)] == [0, 0]
 
-            upload = Upload.begin(s3, bucket).add(FIRST, LAST)
-            with blobs_of(FIRST)[0].open("rb"):  # keeps the part's extents after its deletion
+            upload = Upload.begin(s3, bucket).add(part := FIRST + bytes(64 * 1024), LAST)  # it has no slot
+            with blobs_of(part)[0].open("rb"):  # keeps the part's extents after its deletion
                 upload.complete()
-                assert [shared_bytes(str(path), len(FIRST)) for path in blobs_of(FIRST + LAST)] == [len(FIRST)]
-            assert upload.read()["Body"].read() == FIRST + LAST
+                assert [shared_bytes(str(path), len(part)) for path in blobs_of(part + LAST)] == [len(part)]
+            assert upload.read()["Body"].read() == part + LAST

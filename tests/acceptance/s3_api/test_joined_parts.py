@@ -7,11 +7,14 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from dataclasses import replace
+from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
 from botocore.exceptions import BotoCoreError
 
+from callfs.ids import is_blob_id
 from callfs.offline.generation import generations
 from tests.acceptance.s3_api.test_multipart import MIB, Upload
 from tests.acceptance.test_cluster_recovery import succeeds
@@ -19,7 +22,7 @@ from tests.contract.backends import content
 from tests.support.damage import flip
 from tests.support.loop_disks import loop_disks
 from tests.support.raftcluster import RaftCluster
-from tests.support.s3_api import new_bucket, refused, s3_client, s3_endpoint, s3_settings
+from tests.support.s3_api import RawS3, new_bucket, refused, s3_address, s3_client, s3_endpoint, s3_settings
 from tests.support.waiting import eventually
 
 PARTS = [content(8 * MIB, seed) for seed in range(4)] + [content(MIB + 1, 9)]
@@ -138,6 +141,50 @@ def test_a_crash_after_the_shared_file_was_taken(start_s3, step):
     upload.complete()
     assert upload.read()["Body"].read() == WHOLE
     assert node.fsck("--deep").returncode == 0
+
+
+def start_part(node, upload, number):
+    """Send half of a part, wait until the node writes it, and return the connection."""
+    target = "/{Bucket}/{Key}?uploadId={UploadId}".format(**upload.target) + f"&partNumber={number}"
+    connection = HTTPConnection(*s3_address(node))
+    headers = RawS3(node).sign("PUT", target, PARTS[0]) | {"Content-Length": str(len(PARTS[0]))}
+    connection.request("PUT", target, PARTS[0][: 4 * MIB], headers)
+    eventually(lambda: staged_blobs(node), what="the staged part")
+    return connection
+
+
+def staged_blobs(node):
+    return list(filter(is_blob_id, os.listdir(node.root / "staging")))
+
+
+def test_a_part_that_was_cut_off_is_repeated_in_place(start_s3):
+    node = start_s3()
+    upload = begin(node).add(PARTS[1])
+    start_part(node, upload, 2).close()
+    eventually(lambda: not staged_blobs(node), what="the end of the part")
+    upload.add(PARTS[2])
+    assert len({path.stat().st_ino for path in node.blobs()}) == 1
+    upload.complete()
+    assert upload.read()["Body"].read() == PARTS[1] + PARTS[2]
+
+
+@pytest.mark.slow
+def test_a_part_that_outlasts_the_abort_leaves_nothing(start_s3):
+    node = start_s3()
+    upload = begin(node).add(PARTS[1])
+    with closing(start_part(node, upload, 2)) as connection:
+        upload.s3.abort_multipart_upload(**upload.target)
+        connection.send(PARTS[0][4 * MIB :])
+        assert connection.getresponse().status == 404
+    eventually(lambda: not node.blobs() and not os.listdir(node.root / "staging"), what="an empty disk")
+
+
+def test_concurrent_completions_all_succeed(daemon, s3, bucket):
+    upload = Upload.begin(s3, bucket).add(*(parts := PARTS[::-1][1:]))
+    with ThreadPoolExecutor(4) as threads:
+        results = threads.map(Upload.complete, [replace(upload, s3=s3_client(daemon)) for _ in range(4)])
+    assert len({result["ETag"] for result in results}) == 1
+    assert upload.read()["Body"].read() == b"".join(parts)
 
 
 def test_copied_parts(s3, bucket):
