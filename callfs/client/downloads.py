@@ -43,6 +43,8 @@ BLOCK_BYTES = 64 * 1024
 _CACHED_BLOCKS = 16
 _MAX_SKIP_BYTES = 4 * BLOCK_BYTES
 """The distance up to which a forward seek reads through the open response instead of replacing it."""
+_MAX_RECEIVED_BYTES = 512 * 1024
+"""The most that is received before it is hashed. The server refills the socket in the meantime."""
 _PEEK_BYTES = 1024
 _READ1_BYTES = 256 * 1024
 
@@ -219,16 +221,18 @@ class Download(io.RawIOBase):
 
     def _read(self, size: int | None) -> bytes:
         with self._lock:
-            buffer = bytearray(self._available(size))
-            self.readinto(buffer)
-        return bytes(buffer)
+            # Unlike a bytearray, this neither clears its memory first nor is copied at the end.
+            buffer = io.BytesIO(bytes(self._available(size)))
+            with buffer.getbuffer() as view:
+                self.readinto(view)
+        return buffer.getvalue()
 
     def _read_some(self, view: memoryview) -> int:
         """Read at least one byte. The view must not extend beyond the end."""
         while not (cached := self._cached()):
             self._reach(len(view))
             if self._offset == self._position and len(view) >= BLOCK_BYTES:
-                count = self._receive(view)
+                count = self._receive(view[:_MAX_RECEIVED_BYTES])
                 break
             self._receive_block()
         else:
