@@ -70,6 +70,7 @@ __lazy_modules__ = [
     "callfs.client.values.history",
     "callfs.client.values.links",
     "callfs.client.values.policies",
+    "callfs.client.values.retention",
     "callfs.client.values.sign_in",
     "callfs.client.values.sync_state",
     "callfs.client.values.thumbnails",
@@ -152,13 +153,13 @@ from callfs.client.values.history import (
     Loss,
     Purged,
     Restored,
-    Retention,
     Rollback,
     RollbackStep,
     WayIn,
 )
 from callfs.client.values.links import Link, OwnLink
 from callfs.client.values.policies import Policy, PolicyPreview, RecallBatch
+from callfs.client.values.retention import Retention
 from callfs.client.values.sign_in import Invitation, Login, Session
 from callfs.client.values.sync_state import SyncState
 from callfs.client.values.thumbnails import Thumbnail

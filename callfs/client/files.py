@@ -1,6 +1,6 @@
 """The client's methods that list, read, move, change and delete files."""
 
-__lazy_modules__ = ["callfs.client.local_files", "callfs.client.moves", "callfs.client.values.history"]
+__lazy_modules__ = ["callfs.client.local_files", "callfs.client.moves", "callfs.client.values.retention"]
 
 import os
 from collections.abc import Iterator, Mapping
@@ -21,7 +21,7 @@ from callfs.client.local_files import Target, save
 from callfs.client.moves import Moved, parse_moved
 from callfs.client.readers import LOCAL, PRIVATE, ReaderMethods
 from callfs.client.values import NOT_CALLFS, READERS_HEADER, Entry, Stored, from_headers, from_listing
-from callfs.client.values.history import Retention
+from callfs.client.values.retention import Retention
 
 MAX_DEPTH = 1000
 SEARCH = "/v1/search"

@@ -1,6 +1,6 @@
 """The history of deleted and overwritten entries: the values that describe it, and the client's methods."""
 
-__lazy_modules__ = ["callfs.client.values.history"]
+__lazy_modules__ = ["callfs.client.values.history", "callfs.client.values.retention"]
 
 import json
 from abc import ABC, abstractmethod
@@ -24,11 +24,11 @@ from callfs.client.values.history import (
     Loss,
     Purged,
     Restored,
-    Retention,
     Rollback,
     RollbackStep,
     WayIn,
 )
+from callfs.client.values.retention import Retention
 
 HISTORY = "/v1/history"
 _TRASH_ACCESS = "/v1/trash-access"

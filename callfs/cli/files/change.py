@@ -1,5 +1,16 @@
 """``callfs cp``, ``mv``, ``rm`` and ``mkdir``: modify files on a server without involving local files."""
 
+__lazy_modules__ = [
+    "callfs.cli.files.copiers",
+    "callfs.cli.files.grants",
+    "callfs.cli.files.server_copies",
+    "callfs.cli.files.sync",
+    "callfs.cli.files.transfer_pool",
+    "callfs.client.moves",
+    "callfs.client.tree_copies",
+    "callfs.client.values.retention",
+]
+
 import os
 from collections.abc import Callable
 from contextlib import AbstractContextManager, closing, suppress
@@ -42,12 +53,12 @@ from callfs.client import (
     FileAlreadyExists,
     FileNotFound,
     InvalidPath,
-    Moved,
     NotADirectory,
     PermissionDenied,
-    Retention,
 )
+from callfs.client.moves import Moved
 from callfs.client.tree_copies import Result
+from callfs.client.values.retention import Retention
 
 
 @click.command(epilog=STATUS_HELP)
@@ -82,7 +93,7 @@ def cp(
             """Make the first requests for a source, and return the steps that must wait for its turn."""
             destination = pairs[source]
             with _hint_if_local(source, sources):
-                tree, root = servers.open_tree(source)
+                tree, root = servers.open_tree(source) if is_serial else servers.open_source(source)
             if root.is_directory and not recursive:
                 raise UsageFailure(f"{source.path} is a directory; use -r to copy it")
             if root.is_directory and _is_inside(servers, destination, source):

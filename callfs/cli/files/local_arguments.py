@@ -1,5 +1,7 @@
 """Interprets the local paths of a command line. On Windows, that includes work that POSIX leaves to the shell."""
 
+__lazy_modules__ = ["glob"]
+
 import glob
 import os
 from collections.abc import Iterable

@@ -1,5 +1,7 @@
 """The terminal progress line for transfers: a bar, bytes, speed, time remaining and file count."""
 
+__lazy_modules__ = ["shutil"]
+
 import shutil
 import sys
 import threading

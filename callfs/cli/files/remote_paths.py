@@ -138,6 +138,8 @@ class Servers:
         self._clients: dict[str, Client] = {}
         self._lock = threading.Lock()
         self._is_private: dict[RemotePath, bool] = {}
+        self._listed: dict[RemotePath, Entry] = {}
+        """The files that have matched a pattern, if their listing shows that they are readable."""
 
     def client(self, remote: RemotePath) -> Client:
         """
@@ -162,6 +164,17 @@ class Servers:
         if will_walk:
             tree.list_ahead(root)
         return tree, root
+
+    def open_source(self, remote: RemotePath, will_walk: bool = False) -> tuple[RemoteTree, Item]:
+        """
+        Return a tree to copy from, like :meth:`open_tree`. The command must not have changed it.
+
+        A file that has matched a pattern needs no request, and lacks its details like any file of a listing.
+        """
+        if (entry := self._listed.pop(remote, None)) is None:
+            return self.open_tree(remote, will_walk)
+        tree = RemoteTree(self.client(remote), remote.path)
+        return tree, tree.root_from(entry)
 
     def is_directory(self, remote: RemotePath) -> bool:
         """Return whether a path ends with a slash or is an existing directory."""
@@ -246,8 +259,10 @@ class Servers:
             return
         client = self.client(remote)
         found = False
-        for path in _expand(client, [part for part in remote.path.split("/") if part]):
+        for path, entry in _expand(client, [part for part in remote.path.split("/") if part]).items():
             found = True
+            if entry is not None and not (entry.is_directory or entry.is_private):
+                self._listed[RemotePath(remote.server, path)] = entry
             yield RemotePath(remote.server, path + ("/" if remote.path.endswith("/") else ""))
         if not found:
             raise FileNotFound(f"no match for {remote.path}", code=FileNotFound.code)
@@ -258,28 +273,28 @@ def is_pattern(text: str) -> bool:
     return "*" in text or "?" in text
 
 
-def _expand(client: Client, parts: list[str]) -> list[str]:
-    """Return the existing paths that match the segments of a pattern."""
-    paths = [""]
+def _expand(client: Client, parts: list[str]) -> dict[str, Entry | None]:
+    """Return the existing paths that match the segments of a pattern, with their entries if those were listed."""
+    paths: dict[str, Entry | None] = {"": None}
     for number, part in enumerate(parts, 1):
         if is_pattern(part):
             matches = run_all(partial(_matches, client, part, number == len(parts)), paths)
-            paths = [path for found in matches for path in found]
+            paths = {path: entry for found in matches for path, entry in found.items()}
         else:
-            paths = [f"{path}/{part}" for path in paths]
+            paths = dict.fromkeys(f"{path}/{part}" for path in paths)
     if is_pattern(parts[-1]):
         return paths
-    return [path for path, exists in zip(paths, run_all(client.exists, paths), strict=True) if exists]
+    return {path: None for path, exists in zip(paths, run_all(client.exists, paths), strict=True) if exists}
 
 
-def _matches(client: Client, part: str, is_last: bool, directory: str) -> list[str]:
+def _matches(client: Client, part: str, is_last: bool, directory: str) -> dict[str, Entry]:
     entries = list(_entries(client, directory or "/"))
     # Brackets and braces are common in paths, and must not make rm delete other entries.
     pattern = re.compile(translate(escape(part, keep="*?")), re.DOTALL)
-    names = [entry.name for entry in entries if entry.name == part] or [
-        entry.name for entry in entries if pattern.fullmatch(entry.name) and (entry.is_directory or is_last)
+    found = [entry for entry in entries if entry.name == part] or [
+        entry for entry in entries if pattern.fullmatch(entry.name) and (entry.is_directory or is_last)
     ]
-    return [f"{directory}/{name}" for name in names]
+    return {f"{directory}/{entry.name}": entry for entry in found}
 
 
 def _entries(client: Client, directory: str) -> Iterator[Entry]:

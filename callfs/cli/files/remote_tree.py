@@ -1,6 +1,6 @@
 """A directory tree on a server."""
 
-__lazy_modules__ = ["callfs.client.values.history", "hashlib"]
+__lazy_modules__ = ["callfs.client.values.retention", "hashlib"]
 
 import hashlib
 import posixpath
@@ -26,7 +26,7 @@ from callfs.client.files import MAX_DEPTH
 from callfs.client.parallel import run_all
 from callfs.client.readers import directory_of
 from callfs.client.values import from_microseconds, to_microseconds
-from callfs.client.values.history import Retention
+from callfs.client.values.retention import Retention
 
 _ENTRIES_PER_LEVEL = 32
 
@@ -128,6 +128,10 @@ class RemoteTree(Tree):
 
     def stat(self, path: str) -> Item:
         return self._item(path, self.client.stat(self.locate(path)))
+
+    def root_from(self, entry: Entry) -> Item:
+        """Return the root, given its entry."""
+        return self._item("", entry)
 
     def list_ahead(self, directory: Item) -> None:
         """Make the first request of a coming call of :meth:`children`, which reports an error that is not fatal."""

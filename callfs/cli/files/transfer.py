@@ -1,5 +1,7 @@
 """``callfs get`` and ``callfs put``: transfer files between this machine and a server."""
 
+__lazy_modules__ = ["callfs.cli.files.browse"]
+
 import errno
 import os
 import sys
@@ -143,7 +145,7 @@ def get(
         has_overlap = not all(remote.name for remote in remotes)  # a source without a name fills TARGET itself
 
         def look_up(remote: RemotePath) -> tuple[RemoteTree, Item]:
-            opened = servers.open_tree(remote, will_walk=has_several)
+            opened = servers.open_source(remote, will_walk=has_several)
             servers.is_hidden(remote)  # caches the modes of the ancestors
             return opened
 

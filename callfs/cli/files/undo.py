@@ -1,12 +1,14 @@
 """Tells the user how to undo a deletion, with commands that can be pasted into a shell."""
 
+__lazy_modules__ = ["callfs.client.values.retention"]
+
 import posixpath
 from collections.abc import Iterable, Sequence
 from datetime import timedelta
 
 from callfs.cli.files.common import local_time, utc_time
 from callfs.cli.files.remote_paths import RemotePath
-from callfs.client import Retention
+from callfs.client.values.retention import Retention
 from callfs.runtime.portable import WINDOWS, quote
 
 _MAX_SEPARATE_HINTS = 10

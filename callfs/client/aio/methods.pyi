@@ -23,13 +23,13 @@ from callfs.client.values.history import (
     Loss,
     Purged,
     Restored,
-    Retention,
     Rollback,
     RollbackStep,
     WayIn,
 )
 from callfs.client.values.links import Link, OwnLink
 from callfs.client.values.policies import Policy, PolicyPreview, PolicyValue, RecallBatch
+from callfs.client.values.retention import Retention
 from callfs.client.values.sign_in import Invitation, Login, Session
 from callfs.client.values.sync_state import SyncState
 from callfs.client.values.thumbnails import Thumbnail

@@ -350,6 +350,13 @@ def test_ls_loads_only_what_it_uses(daemon: Daemon) -> None:
     assert not [name for name in loaded if name.startswith("callfs.client.values.")]
 
 
+@pytest.mark.parametrize("command", ["get", "put", "cp", "rm"])
+def test_everyday_commands_start_without_rare_values(command: str) -> None:
+    code = f"import sys; from callfs.cli import main; main.get_command(None, {command!r}); print(*sys.modules)"
+    ran = subprocess.run([sys.executable, "-I", "-c", code], capture_output=True, text=True, check=True, timeout=60)
+    assert not [name for name in ran.stdout.split() if name.startswith("callfs.client.values.")]
+
+
 def test_help_is_whole() -> None:
     """Every command says what its exit status means."""
     for command in COMMANDS:

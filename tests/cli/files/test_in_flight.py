@@ -54,6 +54,14 @@ def test_entries_in_flight(run, folder, home, monkeypatch, command, method, patt
 
 
 @pytest.mark.usefixtures("tree")
+@pytest.mark.parametrize("command", ["get ~/tree/*/* back/", "cp ~/tree/*/* ~/new/"])
+def test_the_files_that_a_pattern_has_listed_are_not_looked_up(run, home, monkeypatch, command):
+    gate = gate_requests(monkeypatch, 1, "HEAD", "/file0|/file1")
+    run(*command.replace("~", home).split())
+    assert gate.total == 0
+
+
+@pytest.mark.usefixtures("tree")
 @pytest.mark.parametrize("command", ["ls -R ~/tree", "tree ~/tree", "sync :~/tree back"])
 def test_a_large_tree_is_listed_concurrently(run, home, monkeypatch, command):
     monkeypatch.setattr(remote_tree, "PAGE_ENTRIES", 2)
