@@ -10,6 +10,7 @@ from pathlib import Path
 
 import callfs
 from benchmarks import (
+    all_interfaces,
     bundle,
     changes,
     cluster,
@@ -172,6 +173,7 @@ _BENCHMARKS: Mapping[str, Callable[[Path, Scale], Iterator[Figure]]] = {
     "hard-disk": hard_disk.measure,
     "idle": idle.measure,
     "failover": idle.measure_failover,
+    "interfaces": all_interfaces.measure,
     "webdav": webdav.measure,
     "sftp-large": sftp.measure_large,
     "sftp-memory": sftp.measure_memory,

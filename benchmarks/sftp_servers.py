@@ -45,20 +45,20 @@ class Session:
         """
         line = " ".join([command, *(f'"{path}"' for path in paths)])
         cpu_before, started = cpu_seconds(self._server_pid), time.perf_counter()
-        self.output_of([line])
+        self.output_of(line)
         return Cost(time.perf_counter() - started, cpu_seconds(self._server_pid) - cpu_before)
 
-    def output_of(self, lines: Sequence[str]) -> list[str]:
-        """Run commands like :meth:`run`, and return their output."""
+    def output_of(self, line: str) -> list[str]:
+        """Run a command line like :meth:`run`, and return its output."""
         assert self._client.stdin is not None
         assert self._client.stdout is not None
-        print(*(f"@{line}" for line in (*lines, "lpwd")), sep="\n", file=self._client.stdin, flush=True)
+        print(f"@{line}\n@lpwd", file=self._client.stdin, flush=True)
         output: list[str] = []
         for reply in self._client.stdout:
             if reply.startswith("Local working directory"):
                 return output
             output.append(reply)
-        raise UnexpectedResponse(f"sftp failed at {lines[0]}: {''.join(output[-10:])}")
+        raise UnexpectedResponse(f"sftp failed at {line}: {''.join(output[-10:])}")
 
 
 @dataclass(frozen=True)

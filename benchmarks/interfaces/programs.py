@@ -8,7 +8,7 @@ import asyncio
 import shutil
 import subprocess
 import sys
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -35,7 +35,7 @@ def _download_directory(files: Files) -> Iterator[Path]:
 
 
 class Sftp(Interface):
-    """OpenSSH's ``sftp``, which has already signed in."""
+    """OpenSSH's ``sftp``, which has already signed in. The server has no extension for copies."""
 
     def __init__(self, node: Daemon, stopwatch: Stopwatch) -> None:
         super().__init__(node, stopwatch)
@@ -45,31 +45,26 @@ class Sftp(Interface):
         server = SftpServer(node.pid, [*openssh_options(node, node.folder, identity), f"{USER}@{node.host}"])
         self._session = self.enter_context(server.session())
 
-    def _run(self, commands: Iterable[str]) -> list[str]:
-        script = list(commands)
+    def _run(self, command: str) -> list[str]:
         with self.stopwatch.running():
-            return self._session.output_of(script)
+            return self._session.output_of(command)
 
     def store(self, files: Files, directory: str) -> None:
         """See :class:`Interface`."""
-        self._run([f'put "{files.directory}"/* {directory}'])
+        self._run(f'put "{files.directory}"/* {directory}')
 
     def read(self, files: Files, directory: str) -> None:
         """See :class:`Interface`."""
         with _download_directory(files) as target:
-            self._run([f'get {directory}/* "{target}"'])
+            self._run(f'get {directory}/* "{target}"')
 
     def list(self, files: Files, directory: str) -> None:
         """See :class:`Interface`."""
-        files.check_names(line.split()[-1] for line in self._run([f"ls -l {directory}"]))
-
-    def copy(self, files: Files, directory: str) -> None:
-        """See :class:`Interface`."""
-        self._run(f"cp {directory}/{name} {directory}-copy/{name}" for name in files.contents)
+        files.check_names(line.split()[-1] for line in self._run(f"ls -l {directory}"))
 
     def delete(self, _files: Files, directory: str) -> None:
         """See :class:`Interface`."""
-        self._run([f"rm {directory}/*"])
+        self._run(f"rm {directory}/*")
 
 
 class CommandLine(Interface):
@@ -216,7 +211,7 @@ class Fsspec(Interface):
     def list(self, files: Files, directory: str) -> None:
         """See :class:`Interface`."""
         with self.stopwatch.running():
-            entries = self._system.ls(directory)
+            entries = self._system.ls(f"default{directory}")
         files.check_names(entry["name"] for entry in entries)
 
     def copy(self, files: Files, directory: str) -> None:
@@ -231,4 +226,4 @@ class Fsspec(Interface):
 
 
 def _paths(files: Files, directory: str) -> list[str]:
-    return [f"{directory}/{name}" for name in files.contents]
+    return [f"default{directory}/{name}" for name in files.contents]
