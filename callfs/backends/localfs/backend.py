@@ -277,7 +277,7 @@ class LocalBackend:
         active = frozenset(await self.staged_elsewhere())
         directory = self._layout.staging
         removed = await shielded(self._remove_old("remove_stale_staged", directory, before_at, active))
-        await shielded(self._jobs.run(slots.tidy_all, self._layout, self._disk.allocator, before_at))
+        await shielded(self._jobs.run(slots.tidy_all, self._layout, self._disk.allocator, self._now()))
         return removed
 
     @returns_deferred

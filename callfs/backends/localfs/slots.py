@@ -37,6 +37,9 @@ from callfs.ids import BLOB_ID_LENGTH, Slot, slot_of
 _FLAGS = os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW
 _SHARED_SUFFIX, _CLAIMS_SUFFIX = ".parts", ".claims"
 _END_OF_SLOTS = 1 << 62
+_BLOCK_BYTES = 512
+_SETTLING_MICROSECONDS = 24 * 3600 * 1_000_000
+"""How long a closed file keeps its ranges after its last write. It may have been a blob that is still being read."""
 _F_OFD_SETLK = 37  # the Python of the self-contained file lacks the name
 _FLOCK = struct.Struct("hhqqi4x")
 """``struct flock``: type, whence, start, length and process ID."""
@@ -103,8 +106,7 @@ class SharedFile:
         """
         Remove the file if it has no part. Otherwise free the ranges of no part, if no blob contains them.
 
-        :param before_at: a closed file that was written since keeps its ranges, because it may have been a blob
-            that is still being read.
+        :param before_at: a closed file that was written since keeps its ranges.
         """
         self._lock_all()
         if not self._is_at(self._name):
@@ -118,12 +120,17 @@ class SharedFile:
             os.unlink(self._name)
             os.unlink(self._claims)
         elif is_settled and status.st_nlink == len(slots) + 1:
-            ends = [0, *(slot.offset + slot.size for slot in slots)]
-            for start, end in zip(ends, [*(slot.offset for slot in slots), status.st_size], strict=True):
-                if start < end:
-                    with suppress(BlockingIOError):  # a deleted part is still being read
-                        _lock(self.fd, fcntl.F_WRLCK, start, end - start)
-                        self._allocator.punch_hole(self.fd, start, end - start)
+            self._free_gaps(slots, status)
+
+    def _free_gaps(self, slots: Sequence[Slot], status: os.stat_result) -> None:
+        if status.st_blocks * _BLOCK_BYTES < (len(slots) + 0.5) * slots[0].size:
+            return  # another punch would renew the file's time, by which an orphaned part is purged
+        ends = [0, *(slot.offset + slot.size for slot in slots)]
+        for start, end in zip(ends, [*(slot.offset for slot in slots), status.st_size], strict=True):
+            if start < end:
+                with suppress(BlockingIOError):  # a deleted part is still being read
+                    _lock(self.fd, fcntl.F_WRLCK, start, end - start)
+                    self._allocator.punch_hole(self.fd, start, end - start)
 
     def unlock(self) -> None:
         """Release all locks. Closing the descriptor would not, while a child process that is starting shares it."""
@@ -252,8 +259,9 @@ def freeing(layout: BlobLayout, allocator: Allocator, blob_id: str) -> Iterator[
         yield lambda: shared.free_slot(blob_id, slot)
 
 
-def tidy_all(layout: BlobLayout, allocator: Allocator, before_at: int) -> None:
+def tidy_all(layout: BlobLayout, allocator: Allocator, now: int) -> None:
     """Tidy all shared files that are not in use, and remove old claims that have lost their file."""
+    before_at = now - _SETTLING_MICROSECONDS
     for name in _names(layout, _SHARED_SUFFIX):
         with suppress(OSError), closing(SharedFile(layout, allocator, name)) as shared:
             if not os.path.basename(name).startswith(f"{layout.run}-"):

@@ -2,6 +2,7 @@
 
 import errno
 import os
+import time
 import zlib
 from unittest import mock
 
@@ -26,7 +27,6 @@ from tests.support.damage import blob_path, flip
 SIZE = 5 * MIB
 DATA = [content(SIZE, seed) for seed in range(3)]
 LAST = content(300_001, 9)
-END_OF_TIME = 1 << 62
 NONCE = bytes(range(NONCE_BYTES))
 
 
@@ -69,6 +69,10 @@ class TestSlots(TestCase):
     def status(self, blob):
         return blob_path(self.root, getattr(blob, "id", blob)).stat()
 
+    async def sweep(self, hours=25):
+        with mock.patch.object(self.backend, "_now", lambda: int((time.time() + hours * 3600) * 1e6)):
+            await self.backend.remove_stale_staged(0)
+
     def staging(self):
         return os.listdir(self.root / "staging")
 
@@ -93,7 +97,7 @@ class TestSlots(TestCase):
         for part, data in zip(parts, DATA, strict=True):
             assert await get(self.backend, part.id) == data
             await self.backend.delete(part.id)
-            await self.backend.remove_stale_staged(END_OF_TIME)
+            await self.sweep()
         assert (await get(self.backend, blob_id), self.staging()) == (b"".join(DATA) + LAST, [])
 
     async def test_a_tail(self):
@@ -178,10 +182,10 @@ class TestSlots(TestCase):
 
     async def test_a_file_without_parts_is_swept(self):
         part = await self.put(1)
-        await self.backend.remove_stale_staged(0)
+        await self.sweep()
         assert len(self.staging()) == 2
         blob_path(self.root, part.id).unlink()
-        await self.backend.remove_stale_staged(0)
+        await self.sweep()
         assert self.staging() == []
 
     async def test_claims_that_a_power_cut_has_lost(self):
@@ -191,14 +195,17 @@ class TestSlots(TestCase):
         self.backend = make_local(self, self.root)
         await self.put(1, DATA[0])
         await self.join(parts, b"".join(DATA))
-        await self.backend.remove_stale_staged(END_OF_TIME)
+        await self.sweep()
         assert [await get(self.backend, part.id) for part in parts] == DATA
 
     async def check_freed_by_the_sweep(self, first):
         assert self.status(first).st_blocks * 512 >= 3 * SIZE
-        await self.backend.remove_stale_staged(END_OF_TIME)
+        await self.sweep()
         assert self.status(first).st_blocks * 512 < SIZE + MIB
         assert await get(self.backend, first.id) == DATA[0]
+        os.utime(blob_path(self.root, first.id), (1, 1))
+        await self.sweep()
+        assert self.status(first).st_mtime == 1, "an orphaned part would never be old enough to be purged"
         await self.backend.delete(first.id)
         assert self.staging() == []
 
@@ -214,7 +221,7 @@ class TestSlots(TestCase):
         with hold_deleted_blobs(self.root):
             for part in others:
                 await self.backend.delete(part.id)
-            await self.backend.remove_stale_staged(END_OF_TIME)
+            await self.sweep()
         await self.check_freed_by_the_sweep(first)
 
     async def test_parts_that_are_deleted_after_their_blob(self):
@@ -224,7 +231,7 @@ class TestSlots(TestCase):
         self.addCleanup(reader.close)
         for each in (blob_id, *(part.id for part in others)):
             await self.backend.delete(each)
-        await self.backend.remove_stale_staged(self.status(first).st_mtime_ns // 1000)
+        await self.sweep(hours=1)
         assert await reader.read(0, 3 * SIZE) == b"".join(DATA)
         await self.check_freed_by_the_sweep(first)
 
