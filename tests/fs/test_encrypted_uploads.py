@@ -305,3 +305,12 @@ class TestUploads(EncryptedCase):
         self.flip(self.file_of(upload_id), 500)
         await self.refused(ContentLost, self.rest(upload_id))
         assert await self.store.get("/secret-name") is None
+
+
+class TestPublishingFromMemory(EncryptedCase):
+    async def test_a_creation_with_content_leaves_only_an_encrypted_result(self):
+        created = await self.uploads.create(ALICE, plan(len(MARKER)), MARKER)
+        assert await self.content("/secret-name") == MARKER
+        assert files_with(MARKER, self.root) == files_with(b"secret-name", self.root) == []
+        self.restart()
+        assert (await self.uploads.progress(ALICE, created.id)).etag == created.etag

@@ -82,6 +82,7 @@ class TestDownload(DownloadCase):
     async def test_messages_keep_their_size_with_a_smaller_buffer(self) -> None:
         await self.put("/f", content := os.urandom(8 * MESSAGE_BYTES))
         self.patch(transfer_memory, "MAX_BUFFER_BYTES", 150_000)
+        self.patch(transfer_memory, "SMALL_BYTES", 0)  # the content is still read in whole chunks, as from a disk
         messages, _ = await self.messages(await self.open("/f"))
         assert (b"".join(messages), set(map(len, messages))) == (content, {MESSAGE_BYTES})
         await self.all_ended()
