@@ -2,6 +2,7 @@
 
 import os
 import statistics
+from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
@@ -72,13 +73,16 @@ def interleave[K, T](rounds: int, measures: Mapping[K, Callable[[], T]]) -> dict
     """
     Run several measurements in alternating rounds, so that background activity affects all of them.
 
-    Dirty pages are synced before each measurement, so none pays for the write-back of another.
+    Dirty pages are synced before each measurement, so none pays for the write-back of another. They take turns
+    to go first, because the first one can pay for memory that the host has reclaimed.
     """
     results: dict[K, list[T]] = {name: [] for name in measures}
+    order = deque(measures)
     for _ in range(rounds):
-        for name, measure in measures.items():
+        for name in order:
             os.sync()
-            results[name].append(measure())
+            results[name].append(measures[name]())
+        order.rotate(-1)
     return results
 
 

@@ -39,7 +39,7 @@ _SHARED_SUFFIX, _CLAIMS_SUFFIX = ".parts", ".claims"
 _END_OF_SLOTS = 1 << 62
 _BLOCK_BYTES = 512
 _SETTLING_MICROSECONDS = 24 * 3600 * 1_000_000
-"""How long a closed file keeps its ranges after its last write. It may have been a blob that is still being read."""
+"""How long a closed file keeps its ranges after a write. It may have been a blob that is still being read."""
 _F_OFD_SETLK = 37  # the Python of the self-contained file lacks the name
 _FLOCK = struct.Struct("hhqqi4x")
 """``struct flock``: type, whence, start, length and process ID."""

@@ -70,7 +70,7 @@ class TestSlots(TestCase):
         return blob_path(self.root, getattr(blob, "id", blob)).stat()
 
     async def sweep(self, hours=25):
-        with mock.patch.object(self.backend, "_now", lambda: int((time.time() + hours * 3600) * 1e6)):
+        with mock.patch.object(self.backend, "_now", return_value=int((time.time() + hours * 3600) * 1e6)):
             await self.backend.remove_stale_staged(0)
 
     def staging(self):

@@ -43,7 +43,7 @@ from callfs.runtime.transfer_memory import SMALL_BYTES
 from callfs.web.server.http.access_log import report_rejection
 from callfs.web.server.http.context import Context
 from callfs.web.server.http.exchange import REQUEST_ID_BYTES, Exchange
-from callfs.web.server.http.framing import BodyDecoder
+from callfs.web.server.http.framing import BodyDecoder, FixedLengthDecoder
 from callfs.web.server.http.front_end import Upgraded
 from callfs.web.server.http.idle_timer import IdleTimer
 from callfs.web.server.http.parser import HTTP1Head, find_head, make_decoder, parse_head
@@ -352,8 +352,10 @@ class Channel(ResponseWriter):
 
     def _adapt_read_size(self) -> None:
         memory = self._context.memory
-        # While uploads are few, one read may fill the queue. OpenSSL would keep a buffer of that size for good.
-        wanted = _BODY_READ_BYTES if self.secure else max(_BODY_READ_BYTES, memory.queue_bytes)
+        # While uploads are few, one read may fill the queue. OpenSSL would keep a buffer of that size for good,
+        # and that many tiny chunks would stall the reactor.
+        is_cheap = isinstance(self._decoder, FixedLengthDecoder) and not self.secure
+        wanted = max(_BODY_READ_BYTES, memory.queue_bytes) if is_cheap else _BODY_READ_BYTES
         underlying_transport(self.transport).bufferSize = min(wanted, memory.read_bytes)
 
     def _update_reading(self) -> None:

@@ -284,3 +284,10 @@ def test_only_few_plain_uploads_get_large_reads(other_uploads: int, is_secure: b
     head = b"PUT /v1/files/f HTTP/1.1\r\nHost: x\r\nAuthorization: %b\r\nContent-Length: 1000000\r\n\r\n"
     connection.transport.feed([head % KEY["Authorization"].encode(), b"the start of the body"])
     assert connection.transport.bufferSize == read_kib * 1024
+
+
+def test_a_chunked_upload_gets_no_large_reads() -> None:
+    connection = Connection()
+    head = b"PUT /v1/files/f HTTP/1.1\r\nHost: x\r\nAuthorization: %b\r\nTransfer-Encoding: chunked\r\n\r\n"
+    connection.transport.feed([head % KEY["Authorization"].encode(), b"1\r\nx\r\n"])
+    assert connection.transport.bufferSize == 256 * 1024
