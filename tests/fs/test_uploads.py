@@ -6,7 +6,7 @@ from unittest import mock
 
 import pytest
 from msgspec.structs import replace
-from twisted.internet.defer import CancelledError, Deferred, DeferredQueue, gatherResults
+from twisted.internet.defer import CancelledError, Deferred, DeferredQueue, gatherResults, succeed
 
 from callfs.backends.interfaces import IBlobBackend
 from callfs.errors import (
@@ -285,6 +285,30 @@ class TestUploads(EngineCase):
             assert (await uploads.progress(ALICE, upload.id)).offset == kept
         await uploads.receive(ALICE, upload.id, 5, MemoryBody(b"fgh"))
         assert await self.content("/f") == b"abcdefgh"
+
+    async def test_a_body_that_waited_behind_the_termination_is_not_published(self):
+        uploads = self.make_uploads()
+        upload = await uploads.create(ALICE, replace(plan(3, "/f"), preconditions=ONLY_NEW))
+        content, syncing, synced = uploads._open[upload.id].content, Deferred(), Deferred()
+        self.patch(content, "checkpoint", lambda: succeed(0) if syncing.called else syncing.callback(0) or synced)
+        query = started(uploads.progress(ALICE, upload.id))
+        await syncing
+        removal = started(uploads.remove(ALICE, upload.id))
+        await self.advance(0.1)
+        late = started(uploads.receive(ALICE, upload.id, 0, MemoryBody(b"abc")))
+        await self.advance(0.1)
+        synced.callback(0)
+        await query
+        await removal
+        await self.refused(FileNotFound, late)
+        assert await self.store.get("/f") is None
+
+    async def test_few_uploads_are_published_from_memory_at_once(self):
+        uploads, seen = self.make_uploads(), []
+        self.patch(unfinished, "_MAX_COLLECTED", 1)
+        self.at_point = lambda point: seen.append(uploads.may_collect(plan(3, "/g")))
+        await uploads.create(ALICE, plan(3, "/f"), b"abc")
+        assert (set(seen), uploads.may_collect(plan(3, "/g"))) == ({False}, True)
 
     def fail_once(self, error):
         errors = [error]

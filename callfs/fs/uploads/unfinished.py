@@ -88,6 +88,8 @@ _MIN_PROGRESS_BYTES = 1024 * 1024
 _EXPIRY_INTERVAL_SECONDS = 900.0
 
 _TERMINATION_TIMEOUT_SECONDS = 30.0
+_MAX_COLLECTED = 32
+"""The number of uploads that are published from memory at once. Their publication outlasts their clients."""
 """How long a termination waits for the last sync of a request. A client that gives an upload up asks only once."""
 
 _log = Logger()
@@ -159,6 +161,7 @@ class UnfinishedUploads:
         self._expiry = microseconds(expiry_seconds)
         self._open: dict[str, _Upload] = {}
         self._index = UploadIndex[LocalSummary]()
+        self._collected_count = 0
         self._growing: set[_Upload] = set()  # only these can claim more or less than the index says
         self._unreadable: dict[str, IPartialUpload] = {}
         self._being_created = UploadCounts()
@@ -349,7 +352,7 @@ class UnfinishedUploads:
         """
         Create an upload, provided that it could be published in the current state.
 
-        :param data: the whole content of an upload that :attr:`~UploadPlan.fits_memory`, which is then published.
+        :param data: the whole content of the upload, if :meth:`may_collect` allows that. It is then published.
         :raises callfs.errors.PreconditionFailed: a conflict or a lock prevents the file from being written.
         :raises callfs.errors.RateLimited: the user has too many unfinished uploads.
         :raises callfs.errors.InsufficientStorage: there is not enough free space for the upload.
@@ -395,6 +398,10 @@ class UnfinishedUploads:
                         f"you have {limit} unfinished uploads on this node; finish or delete some first", 60
                     )
                 return await self._create(upload_id, plan, data)
+
+    def may_collect(self, plan: UploadPlan) -> bool:
+        """Return whether a request that brings the whole content of an upload may keep it in memory."""
+        return plan.fits_memory and self._collected_count < _MAX_COLLECTED
 
     async def peek(self, principal: Principal, upload_id: str) -> Progress:
         """Return the state of an upload or its result, without interrupting or publishing it."""
@@ -478,6 +485,8 @@ class UnfinishedUploads:
             return finished
 
         async def add() -> Progress:
+            if upload.stored is None and upload_id not in self._open:  # it was terminated while this waited
+                raise upload_not_found()
             stored_bytes = await self._catch_up(upload)
             if offset != stored_bytes:
                 raise offset_mismatch(stored_bytes)
@@ -500,7 +509,7 @@ class UnfinishedUploads:
                     reservation = self._reservation(principal, upload.plan, [upload_id])
                     with waiting_for(Cause.STORAGE):
                         await reservation.append(upload.content, body, checksum, upload.claim)
-                elif upload.plan.fits_memory and body.declared_length == remaining == upload.plan.length:
+                elif self.may_collect(upload.plan) and body.declared_length == remaining == upload.plan.length:
                     upload.collected = await collect_body(upload.content, remaining, body, checksum)
                 else:
                     with waiting_for(Cause.STORAGE):
@@ -716,6 +725,8 @@ class UnfinishedUploads:
     @returns_deferred
     async def _publish(self, principal: Principal, upload: _Upload) -> None:
         """Publish an upload. This never fails, because the result or error is stored on the upload."""
+        is_collected = upload.collected is not None
+        self._collected_count += is_collected
         try:
             await self._attempt_publication(principal, upload)
             if upload.is_transient:
@@ -726,6 +737,7 @@ class UnfinishedUploads:
                     upload.error = None
                     await self._attempt_publication(principal, upload)  # the upload's own space was reserved
         finally:
+            self._collected_count -= is_collected
             upload.is_publishing, upload.collected = False, None
             upload.published.fire()
 

@@ -198,7 +198,8 @@ class LocalUploads:
         has_body = request.body.declared_length != 0 and _has_upload_data(request)
         if not has_body and not await has_empty_body(request):
             raise _wrong_content_type()
-        if has_body and not self._creates_shared and (data := _whole_content(request, plan)) is not None:
+        may_collect = has_body and not self._creates_shared and self._uploads.may_collect(plan)
+        if may_collect and (data := _whole_content(request, plan)) is not None:
             return self._created_response(await self._uploads.create(request.principal, plan, data))
         service = self._shared if self._creates_shared else self._uploads
         progress = await service.create(request.principal, plan)
@@ -357,7 +358,7 @@ def _has_upload_data(request: Request) -> bool:
 
 def _whole_content(request: Request, plan: UploadPlan) -> bytes | None:
     """Return the body of a creation request if it is a whole small file that has arrived and needs no checks."""
-    if not plan.fits_memory or request.body.declared_length != plan.length or "upload-checksum" in request.headers:
+    if request.body.declared_length != plan.length or "upload-checksum" in request.headers:
         return None
     return request.body.read_if_buffered(plan.length)
 
