@@ -17,7 +17,7 @@ from twisted.logger import Logger
 
 from callfs.errors import AuthenticationFailed, CallFSError
 from callfs.runtime.deferreds import Signal
-from callfs.runtime.tcp import underlying_socket
+from callfs.runtime.tcp import send_now, underlying_socket
 from callfs.sftp.packets import MAX_PACKET_BYTES, Malformed
 from callfs.sftp.requests import Requests
 from callfs.sftp.server import CONCH_LOG, MAX_PER_CLIENT, Server
@@ -228,6 +228,8 @@ class _Session(SSHChannel):
             offset += len(part)
             self.remoteWindowLeft -= len(part)
             self.conn.sendData(self, part)
+        if not self._input and not connection.is_congested:  # the client probably waits for this reply
+            send_now(connection.transport)
 
     def _exit(self, problem: str | None) -> None:
         """End the session like a program, with an exit status and a message on its standard error."""
