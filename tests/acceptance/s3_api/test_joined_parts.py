@@ -294,6 +294,13 @@ def test_4_gib_from_the_aws_cli_survive_a_power_cut(on_disk):
     subprocess.run(command, env=os.environ | key | {"AWS_EC2_METADATA_DISABLED": "true"}, check=True)
     cut_power(node, disk)
     source.unlink()
+    raw, first_byte = RawS3(node), {"Range": "bytes=0-0"}
+    # The cut may have lost the sidecar, which is then rebuilt before the first read.
+    eventually(
+        lambda: raw("GET", f"/{bucket}/film", b"", first_byte).status != 503,
+        within_seconds=120,
+        what="the checksums",
+    )
     stored = s3_client(node).get_object(Bucket=bucket, Key="film")["Body"]
     received = hashlib.sha256()
     for chunk in stored.iter_chunks(MIB):
