@@ -1,8 +1,8 @@
 """Benchmark results: a ratio and its variation between rounds."""
 
 import os
+import random
 import statistics
-from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
@@ -73,16 +73,14 @@ def interleave[K, T](rounds: int, measures: Mapping[K, Callable[[], T]]) -> dict
     """
     Run several measurements in alternating rounds, so that background activity affects all of them.
 
-    Dirty pages are synced before each measurement, so none pays for the write-back of another. They take turns
-    to go first, because the first one can pay for memory that the host has reclaimed.
+    Dirty pages are synced before each measurement, so none pays for the write-back of another. Each round has
+    a random order, because a measurement can gain from the memory that its predecessor has freed.
     """
     results: dict[K, list[T]] = {name: [] for name in measures}
-    order = deque(measures)
     for _ in range(rounds):
-        for name in order:
+        for name in random.sample(list(measures), len(measures)):
             os.sync()
             results[name].append(measures[name]())
-        order.rotate(-1)
     return results
 
 

@@ -64,7 +64,7 @@ def looks_like_outage(error: CallFSError) -> bool:
 
 
 def _jitter() -> float:
-    return random.random()  # noqa: S311 (it only spreads out the retries)
+    return random.random()  # noqa: S311 # nosec B311  # it only spreads out the retries
 
 
 class Retries:
