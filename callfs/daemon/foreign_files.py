@@ -27,7 +27,8 @@ from callfs.runtime.file_status import exists, is_directory
 _OWN_DIRECTORIES = ("blobs", "sums", "staging", "aside", "uploads", "held", "held.new")
 _OWN_FILES = ("lock", "adopt", "scrubbed", "scrubbed.new", "witness", "witness.new", "identity.json.new")
 _ALSO_EXPECTED = ("identity.json", "lost+found", "raft", *DEFAULT_FILE_NAMES)
-_OWN_SUBDIRECTORY = re.compile(r"(blobs|sums)/[0-9a-z]{2}|uploads/results")
+_OWN_ENTRY = re.compile(r"(blobs|sums)/[0-9a-z]{2}|uploads/results|staging/\d[\w.-]*\.(parts|claims)")
+"""The entries of those directories that are not named after a blob."""
 _OWN_DATA_MARKERS = (("identity.json", "lock"), ("backup.json", "metadata.jsonl"), ("callfs.sqlite3",))
 """The files by which a data directory, a backup and a database are recognized."""
 _SAMPLE_SIZE = 1000
@@ -151,7 +152,7 @@ def _foreign_names(root: Path, loaded: LoadedConfig) -> Iterator[str]:
     for name in _sample(root):
         if name in _OWN_DIRECTORIES and os.path.isdir(root / name):
             for entry in _sample(root / name):
-                if not is_blob_id(entry.partition(".")[0]) and not _OWN_SUBDIRECTORY.fullmatch(f"{name}/{entry}"):
+                if not is_blob_id(entry.partition(".")[0]) and not _OWN_ENTRY.fullmatch(f"{name}/{entry}"):
                     yield f"{name}/{entry}"
         elif name not in expected and not name.startswith(companions) and _is_importable(root / name):
             yield name

@@ -141,6 +141,7 @@ def test_a_crash_after_the_shared_file_was_taken(start_s3, step):
     upload.complete()
     assert upload.read()["Body"].read() == WHOLE
     assert node.fsck("--deep").returncode == 0
+    assert "foreign_files" not in node.log_path.read_text()
 
 
 def start_part(node, upload, number):
