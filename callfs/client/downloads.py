@@ -53,6 +53,13 @@ class DownloadStalled(ConnectionFailed):
     """The server responds but does not send the rest of one file, as when that part is damaged."""
 
 
+class _Buffer(io.BytesIO):
+    """The result of a read. If that fails, the traceback holds views of it."""
+
+    def close(self) -> None:
+        """Do nothing. The garbage collector calls this before it releases those views, which would be an error."""
+
+
 class Download(io.RawIOBase):
     """
     One version of a file's content, as a seekable binary file. It needs no further buffering.
@@ -222,7 +229,7 @@ class Download(io.RawIOBase):
     def _read(self, size: int | None) -> bytes:
         with self._lock:
             # Unlike a bytearray, this neither clears its memory first nor is copied at the end.
-            buffer = io.BytesIO(bytes(self._available(size)))
+            buffer = _Buffer(bytes(self._available(size)))
             with buffer.getbuffer() as view:
                 self.readinto(view)
         return buffer.getvalue()
