@@ -65,15 +65,13 @@ def lock(
             raise UsageFailure("--no-wait cannot be combined with --timeout")
         remote = parse(path)
         client = Servers().client(remote)
-        store_id = client._store_id()
         wanted = client.lock(remote.path, wait_seconds=0 if no_wait else timeout, ttl_seconds=ttl, create=create)
         try:
-            with (
-                Child(command) as child,
-                hint(FileNotFound, "if it is only a lock file, add --create"),
-                wanted as held,
-            ):
-                status = child.run(with_lock(os.environ, store_id, held.id), lambda: held.is_lost, failures.note)
+            with Child(command) as child:
+                store_id = client._store_id()
+                with hint(FileNotFound, "if it is only a lock file, add --create"), wanted as held:
+                    environ = with_lock(os.environ, store_id, held.id)
+                    status = child.run(environ, lambda: held.is_lost, failures.note)
         except ResourceLocked as error:
             failures.note(format_error(error))
             status = conflict_exit_code
